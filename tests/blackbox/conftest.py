@@ -6,8 +6,8 @@ names. Tests share the cluster and nothing else, so they run in any order.
 `--restarts` runs the tests that are fit for it once more in another way: operations are spread over two nodes while the third is restarted again
 and again, each node in its turn (see `restarts`). Not fit are those marked slow, which restart nodes or measure by themselves, and those marked `calm`, with the reason.
 
-`--part` runs a part of the tests: most wait more than they work, so that `cargo xtask test` runs those of the shared cluster, those about administration,
-others that start clusters of their own, and those marked `waiting` side by side. Those marked `alone` would fail for each other's load: they come after.
+`--part` runs a part of the tests: most wait more than they work, so that `cargo xtask test` runs those that spread operations over the shared cluster, those that send all
+to one node of another such cluster, those about administration, others that start clusters of their own, and those marked `waiting` side by side. Those marked `alone` would fail for each other's load: they come after.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _restarted = pytest.StashKey[int]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--restarts", action="store_true", help="restart nodes one after the other while the tests that are fit for it run")
-    parser.addoption("--part", choices=["shared", "own", "admin", "waiting", "alone"], help="only the tests of this part")
+    parser.addoption("--part", choices=["shared", "one", "own", "admin", "waiting", "alone"], help="only the tests of this part")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -61,7 +61,9 @@ def part_of(item: pytest.Item) -> str:
     if marked:
         return marked[0]
     if "target" in item.fixturenames:
-        return "shared"
+        parameters = item.callspec.params if hasattr(item, "callspec") else {}
+        # Where tests have a network of their own, clients cannot be fetched to be built.
+        return "one" if parameters.get("nodes") == "one" and "build" not in item.fixturenames else "shared"
     return "admin" if item.path.parent.name == "admin" else "own"
 
 

@@ -92,6 +92,10 @@ impl Repository {
     pub fn build_at(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
         let mut cargo = self.cargo(&SHIPPED);
         cargo.args(["--bin", program]).current_dir(checkout);
+        // It has to work, not to be fast; what it depends on is shared with the release binaries.
+        for setting in ["opt-level=1", "package.'*'.opt-level=3"] {
+            cargo.args(["--config", &format!("profile.release.{setting}")]);
+        }
         cargo.arg("--target-dir").arg(self.target());
         // As here, or cargo would compile RocksDB again.
         for (variable, compiler) in [("CC", ".cargo/cc"), ("CXX", ".cargo/c++")] {
@@ -103,7 +107,7 @@ impl Repository {
 
     /// Runs the tests of these targets.
     pub fn test(&self, targets: &[&str]) -> Result<()> {
-        let words = [&["test"], &TESTED[..], targets].concat();
+        let words = [&["test", "--no-fail-fast"], &TESTED[..], targets].concat();
         run::visibly(&mut self.cargo(&words))
     }
 

@@ -125,7 +125,7 @@ CASES = {
     "close_all_user_connections": Case("one why"), "close_all_connections": Case("-p complete why"), "export_definitions": Case("{folder}/exported.json"), "import_definitions": Case("{definitions}"),
     "quorum_status": Case("-p complete q"), "cluster_status": Case(), "await_startup": Case(**ALONE), "forget_cluster_node": Case("nobody", **NONE),
     "list_feature_flags": Case(), "enable_feature_flag": Case("all", **ALONE), "set_cluster_name": Case("test"), "join_cluster": Case("x", **ELSEWHERE), "stop_app": Case(**ELSEWHERE),
-    "start_app": Case(**ELSEWHERE), "reset": Case(**ELSEWHERE), "status": Case(), "ping": Case(),
+    "start_app": Case(**ELSEWHERE), "reset": Case(**ELSEWHERE), "status": Case(), "ping": Case(nobody=OK),
     "version": Case(**ALONE), "hash_password": Case("x", **ALONE), "report": Case(), "check_port_connectivity": Case(), "check_if_node_is_quorum_critical": Case(code=UNAVAILABLE),
     "environment": Case(**ELSEWHERE), "trace_on": Case(**ELSEWHERE), "trace_off": Case(**ELSEWHERE),
 }

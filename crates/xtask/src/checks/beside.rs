@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
@@ -58,9 +58,47 @@ pub fn idle(repository: &Repository, program: impl AsRef<std::ffi::OsStr>) -> Co
     command
 }
 
+/// A command that has a loopback interface of its own and no other, so that servers can listen on ports that others have, too; none where the system does not allow it.
+pub fn in_own_network(command: &Command) -> Option<Command> {
+    let own = |words: &[&str]| {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--user", "--map-current-user", "--keep-caps", "--net", "--"]);
+        unshare.args(["sh", "-c"]).args(words);
+        unshare
+    };
+    let up = "ip link set lo up";
+    let allowed = own(&[up]).stderr(Stdio::null()).status();
+    if !allowed.is_ok_and(|status| status.success()) {
+        return None;
+    }
+    let mut inside = own(&[&format!("{up} && exec \"$@\""), "sh"]);
+    inside.arg(command.get_program()).args(command.get_args());
+    let variables = command.get_envs();
+    inside.envs(variables.filter_map(|(name, value)| Some((name, value?))));
+    if let Some(folder) = command.get_current_dir() {
+        inside.current_dir(folder);
+    }
+    Some(inside)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_network_of_ones_own_has_all_ports_free() -> Result<()> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let port = listener.local_addr()?.port().to_string();
+        let mut listen = Command::new("python3");
+        let bind =
+            "import os, socket; socket.create_server(('127.0.0.1', int(os.environ['PORT'])))";
+        listen.args(["-c", bind]).env("PORT", port);
+        assert!(!listen.stderr(Stdio::null()).status()?.success());
+        if let Some(mut inside) = in_own_network(&listen) {
+            assert!(inside.status()?.success());
+        }
+        Ok(())
+    }
 
     #[test]
     fn what_fails_beside_others_fails() -> Result<()> {

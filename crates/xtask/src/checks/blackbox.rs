@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::beside::Beside;
+use super::beside::{Beside, in_own_network};
 use super::python;
 use crate::packages::{self, Need};
 use crate::repository::Repository;
@@ -54,16 +54,32 @@ pub fn pytest(repository: &Repository, python: &Path, tests: &str) -> Command {
 /// Runs all tests, which wait most of the time: those of the shared cluster beside those that start others, and then those that want the
 /// machine for themselves. Which test belongs where, `tests/blackbox/conftest.py` knows.
 fn all(repository: &Repository, pytest: impl Fn() -> Command) -> Result<()> {
-    let beside: Vec<Beside> = ["own", "admin", "waiting"]
+    let part = |name: &str| {
+        let mut pytest = pytest();
+        pytest.args(["--part", name]);
+        pytest
+    };
+    // Its cluster has the same ports as the shared one.
+    let one = in_own_network(&part("one"));
+    let mut beside = vec![
+        ("own", part("own")),
+        ("admin", part("admin")),
+        ("waiting", part("waiting")),
+    ];
+    let mut after = vec!["alone"];
+    match one {
+        Some(one) => beside.push(("one", one)),
+        None => after.push("one"),
+    }
+    let beside: Vec<Beside> = beside
         .into_iter()
-        .map(|part| {
-            let name = format!("blackbox-{part}");
-            Beside::start(repository, &name, pytest().args(["--part", part]))
+        .map(|(part, mut pytest)| {
+            Beside::start(repository, &format!("blackbox-{part}"), &mut pytest)
         })
         .collect::<Result<_>>()?;
-    let mut results = vec![run::visibly(pytest().args(["--part", "shared"]))];
+    let mut results = vec![run::visibly(&mut part("shared"))];
     results.extend(beside.into_iter().map(Beside::finish));
-    results.push(run::visibly(pytest().args(["--part", "alone"])));
+    results.extend(after.into_iter().map(|name| run::visibly(&mut part(name))));
     results.into_iter().collect()
 }
 

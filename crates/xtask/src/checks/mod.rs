@@ -227,7 +227,9 @@ impl Checks<'_> {
 
     /// Starts steps that run while others do.
     fn beside(&self, steps: &[Step]) -> Result<Beside> {
-        let mut command = beside::idle(self.repository, std::env::current_exe()?);
+        // This very file is replaced when the release binaries are built.
+        let xtask = self.repository.binaries.join("xtask");
+        let mut command = beside::idle(self.repository, xtask);
         command.arg("test");
         command.args(steps.iter().map(|step| step.name()));
         if self.arguments.limit.is_some() {
