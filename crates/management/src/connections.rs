@@ -440,6 +440,8 @@ fn consumer(seen: &Seen, consumer: &ConsumerInfo, table: &warren_routing::Table)
         "exclusive": consumer.exclusive,
         "prefetch_count": consumer.prefetch,
         "arguments": crate::arguments::to_json(&consumer.arguments),
+        // None: deliveries may be held for ever.
+        "consumer_timeout": 0,
         "active": consumer.active,
         "activity_status": if consumer.active { "up" } else { "suspected_down" },
         "channel_details": {

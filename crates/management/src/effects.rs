@@ -66,8 +66,13 @@ fn names(entries: &[u8], is_spared: impl Fn(&str) -> bool) -> Vec<String> {
 
 /// The header that tells who has put a definition what of it has no effect; none if all has. Names are divided by commas, and percent-encoded where they need it.
 pub(crate) fn told(definition: &Definition) -> HeaderMap {
+    of_objects(without_effect(definition).iter().map(String::as_str))
+}
+
+/// The same of an import: the objects in it that are passed over.
+pub(crate) fn of_objects<'a>(names: impl Iterator<Item = &'a str>) -> HeaderMap {
     let mut text = String::new();
-    for name in without_effect(definition) {
+    for name in names {
         let name = percent_encode(name.as_bytes(), ESCAPED).to_string();
         if text.len() + name.len() >= HEADER_BYTES_MAX {
             break;

@@ -2,9 +2,11 @@
 
 use crate::error::Error;
 use axum::body::Bytes;
-use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
-use axum::http::StatusCode;
+use axum::extract::multipart::MultipartError;
+use axum::extract::{FromRequest, FromRequestParts, Multipart, Path, Query, Request};
 use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -76,21 +78,68 @@ impl<S: Send + Sync> FromRequest<S> for Body {
     type Rejection = Error;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Error> {
-        let bytes =
-            Bytes::from_request(request, state)
-                .await
-                .map_err(|rejection| match rejection.status() {
-                    StatusCode::PAYLOAD_TOO_LARGE => Error::new(
-                        StatusCode::PAYLOAD_TOO_LARGE,
-                        "bad_request",
-                        "Exceeded HTTP request body size limit",
-                    ),
-                    _ => Error::bad_request(rejection.body_text()),
-                })?;
-        if bytes.iter().all(u8::is_ascii_whitespace) {
+        let bytes = Bytes::from_request(request, state)
+            .await
+            .map_err(|rejection| unread(rejection.status(), rejection.body_text()))?;
+        Self::parse(&bytes)
+    }
+}
+
+/// Why a body could not be read.
+fn unread(status: StatusCode, reason: String) -> Error {
+    match status {
+        StatusCode::PAYLOAD_TOO_LARGE => Error::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "bad_request",
+            "Exceeded HTTP request body size limit",
+        ),
+        _ => Error::bad_request(reason),
+    }
+}
+
+/// A JSON object that is the body, or a file of a form: `curl -F file=@definitions.json`.
+pub(crate) struct Upload(pub(crate) Body);
+
+/// What forms call the file.
+const FILE: &str = "file";
+
+impl<S: Send + Sync> FromRequest<S> for Upload {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Error> {
+        let kind = request.headers().get(header::CONTENT_TYPE);
+        let is_form = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"multipart/form-data"));
+        if !is_form {
+            return Body::from_request(request, state).await.map(Self);
+        }
+        let mut form = Multipart::from_request(request, state)
+            .await
+            .map_err(|rejection| Error::bad_request(rejection.body_text()))?;
+        let bad = |error: MultipartError| unread(error.status(), error.body_text());
+        while let Some(field) = form.next_field().await.map_err(bad)? {
+            if field.name() == Some(FILE) {
+                let bytes = field.bytes().await.map_err(bad)?;
+                return Body::parse(&bytes).map(Self);
+            }
+        }
+        Err(Error::bad_request(format!(
+            "the form has no field named {FILE}"
+        )))
+    }
+}
+
+impl Body {
+    /// Reads a JSON object as people save it: with a byte-order mark, too, or in UTF-16, as
+    /// PowerShell writes what it is given.
+    fn parse(bytes: &[u8]) -> Result<Self, Error> {
+        let (text, _, is_malformed) = UTF_8.decode(bytes);
+        if is_malformed {
+            return Err(Error::bad_request("not_json: it is not valid UTF-8"));
+        }
+        if text.trim_ascii().is_empty() {
             return Ok(Self(Map::new()));
         }
-        match serde_json::from_slice(&bytes) {
+        match serde_json::from_str(&text) {
             Ok(Value::Object(fields)) => Ok(Self(fields)),
             Ok(Value::Null) => Ok(Self(Map::new())),
             Ok(Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_)) => {
@@ -99,9 +148,7 @@ impl<S: Send + Sync> FromRequest<S> for Body {
             Err(error) => Err(Error::bad_request(format!("not_json: {error}"))),
         }
     }
-}
 
-impl Body {
     /// A text that must be there.
     pub(crate) fn text(&self, key: &str) -> Result<&str, Error> {
         self.optional_text(key)?
@@ -121,8 +168,13 @@ impl Body {
 
     /// A truth value, also as a string; false if it is left out.
     pub(crate) fn flag(&self, key: &str) -> Result<bool, Error> {
+        self.flag_or(key, false)
+    }
+
+    /// A truth value, also as a string, and what stands for one that is left out.
+    pub(crate) fn flag_or(&self, key: &str, default: bool) -> Result<bool, Error> {
         match self.0.get(key) {
-            None | Some(Value::Null) => Ok(false),
+            None | Some(Value::Null) => Ok(default),
             Some(Value::Bool(value)) => Ok(*value),
             Some(Value::String(text)) if text == "true" => Ok(true),
             Some(Value::String(text)) if text == "false" => Ok(false),

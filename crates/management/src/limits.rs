@@ -71,15 +71,23 @@ fn whole(name: &str, value: &Value) -> Result<i64, Error> {
         .ok_or_else(|| Error::bad_request(format!("{name} must be a whole number, not {value}")))
 }
 
-/// The object that limits are; PHP makes a list of an empty one, and RabbitMQ does so, too.
+/// The object that limits are, or the list of pairs that `rabbitmqctl export_definitions` makes of it; PHP makes a list of an
+/// empty one, too.
 fn object(value: &Value) -> Result<Map<String, Value>, Error> {
-    match value {
-        Value::Object(fields) => Ok(fields.clone()),
-        Value::Null => Ok(Map::new()),
-        Value::Array(items) if items.is_empty() => Ok(Map::new()),
-        Value::Array(_) | Value::Bool(_) | Value::Number(_) | Value::String(_) => Err(
-            Error::bad_request(format!("limits must be an object, not {value}")),
-        ),
+    let fields = match value {
+        Value::Object(fields) => Some(fields.clone()),
+        Value::Null => Some(Map::new()),
+        Value::Array(pairs) => pairs.iter().map(pair).collect(),
+        Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
+    };
+    fields.ok_or_else(|| Error::bad_request(format!("limits must be an object, not {value}")))
+}
+
+/// `["max-queues", 10]`.
+fn pair(value: &Value) -> Option<(String, Value)> {
+    match value.as_array()?.as_slice() {
+        [Value::String(name), value] => Some((name.clone(), value.clone())),
+        _ => None,
     }
 }
 

@@ -12,12 +12,11 @@ use crate::error::Error;
 use crate::extract::Parameters;
 use axum::Json;
 use axum::http::StatusCode;
-use regex::{Regex, RegexBuilder};
 use serde_json::{Value, json};
 use std::cmp::Ordering;
 use std::ops::Range;
 use warren_node::Node;
-use warren_routing::Table;
+use warren_routing::{Pattern, Table};
 
 const PAGE_SIZE: usize = 100;
 const PAGE_SIZE_MAX: usize = 500;
@@ -38,7 +37,7 @@ struct Page {
     number: usize,
     size: usize,
     /// Names are looked for only in pages, as in RabbitMQ.
-    filter: Option<Regex>,
+    filter: Option<Pattern>,
 }
 
 /// Answers a list whose rows are read from the table in one go.
@@ -272,16 +271,13 @@ impl Page {
 }
 
 /// Fits names that contain the text or match the regular expression, in any case.
-fn pattern(text: &str, regex: bool) -> Result<Regex, Error> {
+fn pattern(text: &str, regex: bool) -> Result<Pattern, Error> {
     let pattern = if regex {
         text.to_owned()
     } else {
         regex::escape(text)
     };
-    let built = RegexBuilder::new(&pattern)
-        .case_insensitive(true)
-        .size_limit(PATTERN_BYTES_MAX)
-        .build();
+    let built = Pattern::within(&format!("(?i){pattern}"), PATTERN_BYTES_MAX);
     built.map_err(|error| Error::bad_request(format!("name is no regular expression: {error}")))
 }
 

@@ -10,13 +10,12 @@ use crate::{CHUNK, PEERS_DEADLINE, Shared, membership};
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use regex::Regex;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::command::Place;
 use warren_model::{NodeId, ShardId};
 use warren_node::Node;
-use warren_routing::QueueView;
+use warren_routing::{Pattern, QueueView};
 
 /// So many queues are named by a check that fails because of them.
 const NAMED_MAX: usize = 100;
@@ -74,7 +73,7 @@ pub(crate) async fn leaders(
     Names(names): Names<BTreeMap<String, String>>,
 ) -> Result<Response, Error> {
     let pattern = names.get("pattern").map_or("", String::as_str);
-    let pattern = Regex::new(pattern).map_err(|error| {
+    let pattern = Pattern::new(pattern).map_err(|error| {
         Error::bad_request(format!("pattern is no regular expression: {error}"))
     })?;
     let observed = node.processes(PEERS_DEADLINE).await;

@@ -68,11 +68,14 @@ pub(crate) async fn memory(
 ) -> Result<Json<Value>, Error> {
     let process = process(&node, &name).await?;
     let memory = process.map(|process| {
-        json!({
-            "strategy": "rss",
-            "total": {"rss": process.memory_used},
-            "queued_messages": process.queued_bytes,
-        })
+        let used = process.memory_used;
+        let mut memory = broken_down(
+            process.queued_bytes,
+            used.saturating_sub(process.queued_bytes),
+        );
+        memory["strategy"] = json!("rss");
+        memory["total"] = json!({"rss": used, "allocated": used, "erlang": used});
+        memory
     });
     Ok(Json(json!({"memory": memory.unwrap_or_else(unknown)})))
 }
@@ -87,9 +90,51 @@ pub(crate) async fn relative_memory(
         let percent = process.queued_bytes * 100 / process.memory_used.max(1);
         // As in RabbitMQ, what is there is not told as nothing.
         let least = u64::from(process.queued_bytes > 0);
-        json!({"total": 100, "queued_messages": percent.max(least)})
+        let percent = percent.clamp(least, 100);
+        let mut memory = broken_down(percent, 100 - percent);
+        memory["total"] = json!(100);
+        memory
     });
     Ok(Json(json!({"memory": memory.unwrap_or_else(unknown)})))
+}
+
+/// What RabbitMQ's memory is for beside `binary`, which is messages, and `other_system`. Tools want
+/// each of them.
+const ELSEWHERE: [&str; 24] = [
+    "connection_readers",
+    "connection_writers",
+    "connection_channels",
+    "connection_other",
+    "queue_procs",
+    "quorum_queue_procs",
+    "stream_queue_procs",
+    "stream_queue_replica_reader_procs",
+    "stream_queue_coordinator_procs",
+    "plugins",
+    "metadata_store",
+    "other_proc",
+    "metrics",
+    "mgmt_db",
+    "mnesia",
+    "quorum_ets",
+    "metadata_store_ets",
+    "other_ets",
+    "msg_index",
+    "code",
+    "atom",
+    "allocated_unused",
+    "reserved_unallocated",
+    "quorum_queue_dlx_procs",
+];
+
+/// Memory by what it is for.
+fn broken_down(messages: u64, others: u64) -> Value {
+    let mut memory =
+        json!({"queued_messages": messages, "binary": messages, "other_system": others});
+    for name in ELSEWHERE {
+        memory[name] = json!(0);
+    }
+    memory
 }
 
 fn unknown() -> Value {
@@ -135,6 +180,7 @@ fn described(member: &NodeRecord, table: &Table, observed: &Observed<NodeInfo>) 
         "name": member.name,
         "type": "disc",
         "running": member.up && process.is_some(),
+        "being_drained": table.is_draining(member.id),
         "node_id": member.id.to_string(),
         "incarnation": member.incarnation.0,
     });
@@ -153,7 +199,7 @@ fn of_process(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value {
         "os_pid": process.os_pid.to_string(),
         "processors": process.processors,
         "mem_used": process.memory_used,
-        "mem_limit": process.queued_bytes_limit,
+        "mem_limit": memory_limit(process),
         "mem_alarm": process.alarm,
         "disk_free_limit": process.disk_free_limit,
         "disk_free_alarm": process.low_on_disk,
@@ -190,6 +236,13 @@ fn of_process(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value {
         row["proc_total"] = json!(most);
     }
     row
+}
+
+/// How large the process is when its queues are full and publishers are blocked: what its size is to
+/// be compared with.
+fn memory_limit(process: &NodeInfo) -> u64 {
+    let others = process.memory_used.saturating_sub(process.queued_bytes);
+    others.saturating_add(process.queued_bytes_limit)
 }
 
 /// The links to other nodes, at whose addresses both ends listen.

@@ -9,7 +9,8 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 use warren_model::Command;
 use warren_model::command::Permission;
-use warren_routing::Table;
+use warren_node::Node;
+use warren_routing::{Pattern, Table};
 
 pub(crate) fn described(permission: &Permission) -> Value {
     let Permission {
@@ -116,6 +117,29 @@ pub(crate) fn read(user: String, vhost: String, body: &Body) -> Result<Permissio
     })
 }
 
+/// The permissions that a user's body gives it, by virtual host.
+pub(crate) fn given_with_user(
+    node: &Node,
+    user: &str,
+    body: &Body,
+) -> Result<Vec<Permission>, Error> {
+    let by_vhost = match body.0.get("permissions") {
+        None | Some(Value::Null) => return Ok(Vec::new()),
+        Some(Value::Object(by_vhost)) => by_vhost,
+        Some(other) => {
+            return Err(Error::bad_request(format!(
+                "permissions must be an object, not {other}"
+            )));
+        }
+    };
+    let one = |(vhost, patterns): (&String, &Value)| {
+        check_ends(&node.metadata().table().read(), Some(vhost), None)?;
+        let patterns = patterns.as_object().cloned().unwrap_or_default();
+        read(user.to_owned(), vhost.clone(), &Body(patterns)).map_err(|error| error.within(vhost))
+    };
+    by_vhost.iter().map(one).collect()
+}
+
 fn none(vhost: &str, user: &str) -> Error {
     Error::not_found(format!(
         "user '{user}' has no permissions in vhost '{vhost}'"
@@ -140,7 +164,7 @@ pub(crate) fn check_ends(
 /// A regular expression that must be there and be one. An empty one matches nothing.
 fn pattern(body: &Body, key: &str) -> Result<String, Error> {
     let text = body.text(key)?;
-    match regex::Regex::new(text) {
+    match Pattern::new(text) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(Error::bad_request(format!(
             "{key} is no regular expression: {error}"

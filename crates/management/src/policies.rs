@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use warren_model::command::{ApplyTo, Policy};
 use warren_model::{Command, Definition};
-use warren_routing::Effective;
+use warren_routing::{Effective, Pattern};
 
 /// What RabbitMQ's exports call operator policies among parameters.
 pub(crate) const OPERATOR_COMPONENT: &str = "operator_policy";
@@ -201,7 +201,7 @@ pub(crate) fn read(
     body: &Body,
 ) -> Result<Policy, Error> {
     let pattern = body.text("pattern")?.to_owned();
-    if let Err(error) = regex::Regex::new(&pattern) {
+    if let Err(error) = Pattern::new(&pattern) {
         return Err(Error::bad_request(format!(
             "pattern is no regular expression: {error}"
         )));

@@ -16,6 +16,7 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -150,6 +151,21 @@ async fn serve_one(
     }
 }
 
+/// What paths begin with that name an exchange next, after its virtual host.
+const EXCHANGES: &str = "/api/exchanges/";
+
+/// The path without an empty name in the place of an exchange's: the default exchange's, which the
+/// routes know as `amq.default`.
+fn with_default_exchange(path: &str) -> Cow<'_, str> {
+    let parts = path.strip_prefix(EXCHANGES);
+    match parts.and_then(|parts| parts.split_once("//")) {
+        Some((vhost, rest)) if !vhost.is_empty() && !vhost.contains('/') && !rest.is_empty() => {
+            format!("{EXCHANGES}{vhost}/amq.default/{rest}").into()
+        }
+        Some(_) | None => path.into(),
+    }
+}
+
 /// The address without empty parts of its path, if it has any: `/api/queues//` is `/api/queues`.
 fn without_empty_parts(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
@@ -157,6 +173,7 @@ fn without_empty_parts(uri: &Uri) -> Option<Uri> {
     if !has_empty {
         return None;
     }
+    let path = with_default_exchange(path);
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     let query = uri
         .query()
@@ -196,6 +213,12 @@ mod tests {
             ("//api///queues/%2F/?a=//&b", "/api/queues/%2F?a=//&b"),
             ("http://host:1/api/", "http://host:1/api"),
             ("//", "/"),
+            (
+                "/api/exchanges/%2F//publish",
+                "/api/exchanges/%2F/amq.default/publish",
+            ),
+            ("/api/exchanges/%2F//", "/api/exchanges/%2F"),
+            ("/api/exchanges//", "/api/exchanges"),
         ] {
             assert_eq!(tidy(given).as_deref(), Some(expected));
         }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use warren_model::Command;
 use warren_model::command::TopicPermission;
 use warren_node::Node;
+use warren_routing::Pattern;
 
 pub(crate) fn described(permission: &TopicPermission) -> Value {
     let TopicPermission {
@@ -40,7 +41,7 @@ pub(crate) fn read(user: String, vhost: String, body: &Body) -> Result<TopicPerm
 fn pattern(body: &Body, key: &str) -> Result<String, Error> {
     let text = body.text(key)?;
     let expanded = text.replace("{username}", "u").replace("{vhost}", "v");
-    match regex::Regex::new(&expanded) {
+    match Pattern::new(&expanded) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(Error::bad_request(format!(
             "{key} is no regular expression: {error}"

@@ -4,7 +4,7 @@ use crate::access::Access;
 use crate::administrators::{self, is_administrator};
 use crate::error::Error;
 use crate::extract::{Body, Names, Parameters};
-use crate::{Shared, change, check_name, limits, listing, put_status};
+use crate::{Shared, change, check_name, limits, listing, permissions, put_status};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -82,7 +82,7 @@ pub(crate) async fn get(
         .ok_or_else(|| no_user(&name))
 }
 
-/// Makes or replaces a user; `limits` sets the limits that it names. Without a password or its hash it cannot log in with one, whether it could before or not, as in
+/// Makes or replaces a user; `limits` and `permissions` set what they name. Without a password or its hash it cannot log in with one, whether it could before or not, as in
 /// RabbitMQ: that is how tools lock a user out.
 pub(crate) async fn put(
     State(node): Shared,
@@ -97,6 +97,7 @@ pub(crate) async fn put(
         table.user(&name).is_some()
     };
     let limits = limits::read_user(&name, body.0.get("limits").unwrap_or(&Value::Null))?;
+    let permissions = permissions::given_with_user(&node, &name, &body)?;
     let (mut user, password) = read(&node, name, &body)?;
     if let Some(password) = password {
         node.set_password(&mut user, &password).await;
@@ -104,8 +105,9 @@ pub(crate) async fn put(
     let after = [(user.name.as_str(), is_administrator(&user))];
     administrators::check(&node, &parameters, after)?;
     change(&node, Command::PutUser(user)).await?;
-    for limit in limits {
-        change(&node, limit).await?;
+    let permissions = permissions.into_iter().map(Command::SetPermission);
+    for more in limits.into_iter().chain(permissions) {
+        change(&node, more).await?;
     }
     Ok(put_status(known))
 }

@@ -139,7 +139,7 @@ pub struct NodeInfo {
     pub version: String,
     /// Threads.
     pub threads: u64,
-    /// Threads that its user may have; none if there is no limit.
+    /// Threads that its user may have, or the machine.
     pub threads_total: Option<u64>,
     /// Tasks that wait for a thread of those that serve clients and queues.
     pub run_queue: u64,
@@ -425,7 +425,7 @@ impl Node {
             replica_moves: self.replica_moves(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             threads: threads().unwrap_or(0),
-            threads_total: limit("Max processes"),
+            threads_total: limit("Max processes").or_else(threads_of_machine),
             run_queue: self.waiting_tasks() as u64,
             disk_free: self.config().free_disk.as_ref().and_then(FreeDisk::ask),
             disk_free_limit: self.settings().disk_free_limit_bytes,
@@ -537,6 +537,12 @@ fn threads() -> Option<u64> {
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
+/// Threads that all processes of this machine may have.
+fn threads_of_machine() -> Option<u64> {
+    let most = std::fs::read_to_string("/proc/sys/kernel/threads-max").ok()?;
+    most.trim().parse().ok()
+}
+
 /// What this process may have of something; none if there is no limit.
 fn limit(of: &str) -> Option<u64> {
     let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
@@ -553,6 +559,7 @@ mod tests {
         assert!(memory_used().unwrap() > 1 << 20);
         assert!(limit("Max open files").unwrap() >= 64);
         assert!(threads().unwrap() >= 1);
+        assert!(threads_of_machine().unwrap() > 1);
         assert_eq!(limit("Max moons"), None);
     }
 

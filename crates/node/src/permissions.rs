@@ -3,13 +3,12 @@
 //! Cost: a check is a map look-up, a string comparison and a match; the publish path asks once a remembered route.
 
 use parking_lot::Mutex;
-use regex::Regex;
 use std::collections::BTreeMap;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::{Command, Refusal};
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{
-    Table, check_exchange_declared, check_exchange_deletion, check_not_default,
+    Pattern, Table, check_exchange_declared, check_exchange_deletion, check_not_default,
     check_queue_declared,
 };
 
@@ -41,7 +40,7 @@ pub(crate) struct Permissions {
 #[derive(Debug)]
 struct Compiled {
     text: String,
-    regex: Option<Regex>,
+    pattern: Option<Pattern>,
 }
 
 impl Permissions {
@@ -252,21 +251,21 @@ impl Permissions {
             .entry((exchange.to_owned(), writes))
             .or_insert_with(|| Compiled {
                 text: String::new(),
-                regex: None,
+                pattern: None,
             });
         if compiled.text != text {
             // What a name stands for is text, whatever it looks like.
             let expanded = text
                 .replace("{username}", &regex::escape(user))
                 .replace("{vhost}", &regex::escape(vhost));
-            let regex = Regex::new(&expanded).inspect_err(|error| tracing::warn!(pattern = text, %error, "a topic permission's pattern cannot be used: it allows nothing")).ok();
+            let pattern = Pattern::new(&expanded).inspect_err(|error| tracing::warn!(pattern = text, %error, "a topic permission's pattern cannot be used: it allows nothing")).ok();
             *compiled = Compiled {
                 text: text.to_owned(),
-                regex,
+                pattern,
             };
         }
-        let regex = compiled.regex.as_ref();
-        regex.is_some_and(|regex| regex.is_match(key))
+        let pattern = compiled.pattern.as_ref();
+        pattern.is_some_and(|pattern| pattern.is_match(key))
     }
 
     fn matches(&self, access: Access, text: &str, name: &str) -> bool {
@@ -279,15 +278,15 @@ impl Permissions {
         let mut patterns = self.patterns.lock();
         let slot = &mut patterns[access as usize];
         if slot.as_ref().is_none_or(|known| known.text != text) {
-            let regex = Regex::new(text).inspect_err(|error| tracing::warn!(pattern = text, %error, "a permission pattern cannot be used: it allows nothing")).ok();
+            let pattern = Pattern::new(text).inspect_err(|error| tracing::warn!(pattern = text, %error, "a permission pattern cannot be used: it allows nothing")).ok();
             *slot = Some(Compiled {
                 text: text.to_owned(),
-                regex,
+                pattern,
             });
         }
         slot.as_ref()
-            .and_then(|compiled| compiled.regex.as_ref())
-            .is_some_and(|regex| regex.is_match(name))
+            .and_then(|compiled| compiled.pattern.as_ref())
+            .is_some_and(|pattern| pattern.is_match(name))
     }
 }
 
@@ -348,6 +347,8 @@ mod tests {
             p.matches(Access::Write, "q", "x-q-1"),
             "not anchored unless it says so"
         );
+        assert!(p.matches(Access::Write, r"^(?!amq\.)", "q"));
+        assert!(!p.matches(Access::Write, r"^(?!amq\.)", "amq.q"));
         assert!(
             !p.matches(Access::Read, "(", "("),
             "an unusable pattern allows nothing"
@@ -363,6 +364,10 @@ mod tests {
         assert!(matches(r"^{username}\.", "a.b", "a.b.c"));
         assert!(!matches(r"^{username}\.", "a.b", "axb.c"));
         assert!(matches("{vhost}$", "u", "k/"));
+        // With every sign that has a meaning in patterns.
+        let odd = "a-&~# b";
+        assert!(matches(r"^{username}(?!\.x)", odd, "a-&~# b.c"));
+        assert!(!matches(r"^{username}(?!\.x)", odd, "a-&~# b.x"));
         assert!(matches("", "u", "") && !matches("", "u", "k"));
         assert!(
             !matches("(", "u", "("),

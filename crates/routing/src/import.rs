@@ -232,6 +232,24 @@ impl Table {
         }
     }
 
+    /// How an exchange or a queue that is there differs from its definition; none if it does not, or
+    /// is not there.
+    pub fn differs(&self, definition: &Definition) -> Option<Refusal> {
+        let check = if let Definition::Exchange(new) = definition {
+            self.exchange(&new.vhost, &new.name)?;
+            self.check_exchange(new)
+        } else if let Definition::Queue(new) = definition {
+            self.queue(&new.vhost, &new.name)?;
+            self.check_queue(new)
+        } else {
+            return None;
+        };
+        match check {
+            Check::Refused(refusal) => Some(refusal),
+            Check::New | Check::Equivalent(_) => None,
+        }
+    }
+
     /// What a definition would do, if it is not refused.
     pub fn effect(&self, definition: &Definition) -> Effect {
         let put = |before: Option<bool>| match before {

@@ -32,6 +32,7 @@ mod limits;
 mod members;
 mod names;
 mod parameters;
+mod pattern;
 mod policy;
 mod queue;
 mod queue_arguments;
@@ -52,10 +53,12 @@ pub use check::{
     check_queue_declared, exchange_record, queue_record,
 };
 pub use describe::{RecordDescription, describe_record};
+pub use exchange::is_predeclared;
 pub use explain::{BindingExplanation, Explanation, Step, Via};
 pub use import::Effect;
 pub use limits::Limits;
 pub use members::{NodeRecord, Placed};
+pub use pattern::{BadPattern, Pattern};
 pub use policy::Effective;
 pub use queue_arguments::{check_consumer, queue_types};
 pub use record::BadTable;

@@ -11,14 +11,14 @@
 
 use crate::apply::Applied;
 use crate::exchange::Exchange;
+use crate::pattern::Pattern;
 use crate::queue::Queue;
 use crate::queue_arguments;
 use crate::record;
 use crate::table::{Table, ask_for};
-use regex::Regex;
 use std::collections::BTreeMap;
-use warren_model::Refusal;
 use warren_model::command::{ApplyTo, Policy};
+use warren_model::{Level, Refusal};
 use warren_protocol::{Table as FieldTable, TableBuilder, Value};
 
 /// Keys of which the lower one applies.
@@ -65,7 +65,7 @@ pub(crate) struct Policies {
 #[derive(Clone, Debug)]
 struct Known {
     policy: Policy,
-    regex: Regex,
+    pattern: Pattern,
 }
 
 /// An object that a policy may apply to.
@@ -78,16 +78,13 @@ enum Object<'a> {
 
 impl Known {
     fn new(policy: Policy) -> Result<Self, Refusal> {
-        let regex = regex::RegexBuilder::new(&policy.pattern)
-            .size_limit(PATTERN_BYTES_MAX)
-            .build()
-            .map_err(|error| {
-                Refusal::precondition_failed(format!(
-                    "the pattern of policy '{}' is no regular expression: {error}",
-                    policy.name
-                ))
-            })?;
-        Ok(Self { policy, regex })
+        let pattern = Pattern::within(&policy.pattern, PATTERN_BYTES_MAX).map_err(|error| {
+            Refusal::precondition_failed(format!(
+                "the pattern of policy '{}' is no regular expression: {error}",
+                policy.name
+            ))
+        })?;
+        Ok(Self { policy, pattern })
     }
 
     fn applies(&self, object: Object<'_>) -> bool {
@@ -107,7 +104,7 @@ impl Known {
                 (name, fits)
             }
         };
-        fits && self.regex.is_match(name)
+        fits && self.pattern.is_match(name)
     }
 }
 
@@ -236,6 +233,13 @@ impl Table {
     ) -> Result<(), Refusal> {
         let vhost = self.vhost(&policy.vhost)?;
         let known = Known::new(policy.clone())?;
+        // Nodes of older releases refuse it, and all have to agree.
+        if known.pattern.looks_around() && self.level() < Level::LOOKING_AROUND {
+            return Err(Refusal::precondition_failed(format!(
+                "the pattern of policy '{}' looks around: that takes a newer release on all nodes",
+                policy.name
+            )));
+        }
         let key = record::policy_key(&policy.vhost, policy.operator, &policy.name);
         let value = record::policy_value(policy);
         let by_name = self.vhosts[vhost].policies.of_kind(policy.operator);

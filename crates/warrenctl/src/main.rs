@@ -10,6 +10,7 @@ mod commands;
 mod failure;
 mod output;
 mod profile;
+mod text;
 
 use std::process::ExitCode;
 

@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use crate::cli::Connection;
 use crate::failure::Failure;
+use crate::text;
 
 const DEFAULT: &str = "default";
 const URL: &str = "http://127.0.0.1:15672";
@@ -77,7 +78,7 @@ fn named(connection: &Connection) -> Result<Profile, Failure> {
         return nothing(wanted, &format!("there is no file {}", path.display()));
     }
     let shown = path.display();
-    let text = std::fs::read_to_string(&path).map_err(|error| {
+    let text = text::of_file(&path).map_err(|error| {
         Failure::Config(format!("cannot read the profiles in {shown}: {error}"))
     })?;
     let mut all: BTreeMap<String, Profile> = toml::from_str(&text)
@@ -121,7 +122,7 @@ fn usual_file() -> Option<PathBuf> {
 }
 
 fn password_in(file: &Path) -> Result<String, Failure> {
-    let text = std::fs::read_to_string(file).map_err(|error| {
+    let text = text::of_file(file).map_err(|error| {
         Failure::Config(format!(
             "cannot read the password in {}: {error}",
             file.display()

@@ -74,8 +74,7 @@ def test_imports_that_came_about_and_that_did_not_are_replayed_alike(new_cluster
         cluster.start()
         node = cluster[1]
         assert node.ask("POST", "definitions/%2F", many(200, 3)).status == 204
-        bad = many(300, 2)
-        bad["bindings"].append({**bad["bindings"][0], "source": "none"})
+        bad = with_a_bad_end(many(300, 2))
         assert cluster[2].ask("POST", "definitions/%2F", bad).status == 400
         assert cluster[3].ask("POST", "definitions/%2F", many(250, 1)).status == 204
         for one in cluster.nodes:
@@ -117,6 +116,13 @@ def many(queues: int, bindings: int) -> dict[str, Any]:
     }
 
 
+def with_a_bad_end(definitions: dict[str, Any]) -> dict[str, Any]:
+    """Weights are numbers, which shows only when all queues are there."""
+    exchange = {"name": "ring", "type": "x-consistent-hash"}
+    binding = {**definitions["bindings"][0], "source": "ring", "routing_key": "heavy"}
+    return {**definitions, "exchanges": [exchange], "bindings": [*definitions["bindings"], binding]}
+
+
 def test_an_import_is_seen_whole_or_not_at_all(cluster, eventually):
     assert cluster[1].put("vhosts/whole", {}) == 201
     ended, seen = threading.Event(), set()
@@ -130,9 +136,8 @@ def test_an_import_is_seen_whole_or_not_at_all(cluster, eventually):
         digest = cluster[1].get("routing/digest").json
         looking.start()
         definitions = many(300, 5)
-        bad = {**definitions, "bindings": [*definitions["bindings"], {**definitions["bindings"][0], "destination": "nobody"}]}
-        refused = cluster[2].ask("POST", "definitions/whole", bad)
-        assert refused.status == 400 and "the binding from 'amq.topic' to 'nobody' in vhost 'whole'" in refused.json["reason"], refused.body
+        refused = cluster[2].ask("POST", "definitions/whole", with_a_bad_end(definitions))
+        assert refused.status == 400 and "the binding from 'ring' to 'q0' in vhost 'whole'" in refused.json["reason"], refused.body
         assert "nothing is imported" in refused.json["reason"]
         for node in (1, 2, 3):
             assert cluster[node].get("queues/whole").json == []
@@ -203,16 +208,18 @@ def test_the_command_line_tells_what_it_would_do_and_what_has_no_effect(cluster,
     finally:
         cluster.run("vhost", "delete", "cli", "--yes")
     # All that is wrong is told at once, whether it is found by reading or by trying; what fails only with it is not.
-    bindings = [{"source": "amq.topic", "vhost": "/", "destination": name, "destination_type": "queue", "routing_key": "k"} for name in ("s", "t", "missing")]
-    queues = [{"name": "q", "vhost": "none"}, {"name": "s", "vhost": "/", "arguments": {"x-queue-type": "stream"}}, {"name": "t", "vhost": "/", "durable": "perhaps"}]
+    bindings = [{"source": "amq.topic", "vhost": "/", "destination": name, "destination_type": "queue", "routing_key": "k"} for name in ("s", "t")]
+    bindings.append({"source": "ring", "vhost": "/", "destination": "amq.topic", "destination_type": "exchange", "routing_key": "heavy"})
+    exchanges = [{"name": "ring", "vhost": "/", "type": "x-consistent-hash"}]
+    queues = [{"name": "q", "vhost": "none"}, {"name": "s", "vhost": "/", "arguments": {"x-expires": 0}}, {"name": "t", "vhost": "/", "durable": "perhaps"}]
     policies = [{"name": "p", "vhost": "/", "pattern": "", "definition": {"max-lenght": 1}}]
-    file.write_text(json.dumps({"queues": queues, "bindings": bindings, "policies": policies, "shovels": [{}]}))
+    file.write_text(json.dumps({"exchanges": exchanges, "queues": queues, "bindings": bindings, "policies": policies, "shovels": [{}]}))
     for more in ((), ("--dry-run",), ("--yes",)):
         refused = cluster.run("definitions", "import", str(file), *more, check=False)
         assert refused.returncode == 65 and not refused.stdout
         first, *lines = refused.stderr.splitlines()
         assert "6 things in it are refused" in first, refused.stderr
-        for line, said in zip(sorted(lines), ("policies[0] (policy 'p', vhost '/'): 'max-lenght'", "queue 'q' in vhost 'none'", "queue 's' in vhost '/'", "queues[2] (queue 't', vhost '/'): durable", "the binding from 'amq.topic' to 'missing'", "there is no equivalent here of: shovels (1)"), strict=True):
+        for line, said in zip(sorted(lines), ("policies[0] (policy 'p', vhost '/'): 'max-lenght'", "queue 'q' in vhost 'none'", "queue 's' in vhost '/'", "queues[2] (queue 't', vhost '/'): durable", "the binding from 'ring' to 'amq.topic'", "there is no equivalent here of: shovels (1)"), strict=True):
             assert line.startswith(said), (line, said)
     file.write_text(json.dumps({"queues": queues[:1]}))
     refused = cluster.run("definitions", "import", str(file), "--yes", check=False)

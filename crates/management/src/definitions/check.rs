@@ -109,6 +109,8 @@ async fn context(node: &Node, definitions: &[Definition]) -> Vec<Command> {
     };
     {
         let table = node.metadata().table().read();
+        let level = table.level().0;
+        live.commands.push(Command::RaiseLevel { level });
         let vhosts = table.vhosts().map(str::to_owned);
         live.commands
             .extend(vhosts.map(|name| Command::PutVhost { name }));

@@ -3,16 +3,18 @@
 //! Flow: [`read`] makes definitions of the JSON, in an order in which they can succeed; queues get their places; one command carries all of them through the
 //! metadata log. If one is refused, the table takes back those before it. A dry run tries them on a table of its own ([`check`]) and says what they would do
 //! ([`report`]); so all refusals are told, too. Once begun, an import goes on though its client leaves. One at a time runs on a node.
+//! What people's files have and nobody would miss does not stand in the way ([`pass_over`]).
 //! Bounds: the largest body, and [`IMPORTED_QUEUES_MAX`] queues.
 
 use super::check::check;
+use super::passed_over::pass_over;
 use super::read::{self, Definitions};
 use super::refusals::Refusals;
 use super::{refused, report};
 use crate::bounds::Bounds;
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::{Shared, access, administrators, permissions};
+use crate::extract::{Body, Names, Parameters, Upload};
+use crate::{Shared, access, administrators, effects, permissions};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -34,7 +36,7 @@ pub(crate) async fn all(
     State(node): Shared,
     Extension(bounds): Extension<Bounds>,
     parameters: Parameters,
-    body: Body,
+    Upload(body): Upload,
 ) -> Result<Response, Error> {
     imported(&node, &bounds, None, &parameters, body).await
 }
@@ -45,7 +47,7 @@ pub(crate) async fn vhost(
     Extension(bounds): Extension<Bounds>,
     Names(vhost): Names<String>,
     parameters: Parameters,
-    body: Body,
+    Upload(body): Upload,
 ) -> Result<Response, Error> {
     permissions::check_ends(&node.metadata().table().read(), Some(&vhost), None)?;
     imported(&node, &bounds, Some(&vhost), &parameters, body).await
@@ -64,8 +66,9 @@ async fn imported(
         .unwrap_or_default()
         .split(',')
         .collect();
-    let (definitions, mut refusals) = read::definitions(node, body, vhost, &ignored);
+    let (mut definitions, mut refusals) = read::definitions(node, body, vhost, &ignored);
     within_bounds(&definitions)?;
+    pass_over(node, &mut definitions).await;
     if let Err(error) = administrators::check(node, parameters, definitions.users()) {
         refusals.add(error.into_reason(), None);
     }
@@ -79,6 +82,12 @@ async fn imported(
     } else {
         None
     };
+    let told = effects::of_objects(
+        definitions
+            .dropped
+            .iter()
+            .map(|(object, _)| object.as_str()),
+    );
     if !dry_run {
         let (node, who) = (node.clone(), access::who());
         let task = tokio::spawn(async move {
@@ -91,7 +100,7 @@ async fn imported(
     }
     Ok(match report {
         Some(report) => Json(report).into_response(),
-        None => StatusCode::NO_CONTENT.into_response(),
+        None => (StatusCode::NO_CONTENT, told).into_response(),
     })
 }
 

@@ -43,7 +43,7 @@ pub(super) struct Definitions {
     /// Passwords that users are to be given, by their place among all.
     pub(super) passwords: Vec<(usize, String)>,
     /// What is said of an object and cannot be kept.
-    pub(super) dropped: Vec<(String, &'static str)>,
+    pub(super) dropped: Vec<(String, String)>,
 }
 
 struct Reader<'a> {
@@ -107,7 +107,7 @@ pub(super) fn definitions(
         let is_own = ABOUT_THE_CLUSTER.contains(&name.as_str());
         let global = Definition::GlobalParameter { name, value };
         if is_own {
-            let dropped = (global.to_string(), "not taken over");
+            let dropped = (global.to_string(), "not taken over".to_owned());
             definitions.dropped.push(dropped);
         } else {
             all.push(global);
@@ -366,7 +366,7 @@ fn exchange(body: &Body) -> Result<DeclareExchange, Error> {
         vhost: named(body, "vhost")?,
         name: name(body)?,
         kind: body.text("type")?.to_owned(),
-        durable: body.flag("durable")?,
+        durable: body.flag_or("durable", true)?,
         auto_delete: body.flag("auto_delete")?,
         internal: body.flag("internal")?,
         arguments: arguments(body)?,
@@ -377,7 +377,7 @@ fn queue(body: &Body) -> Result<NewQueue, Error> {
     let name = name(body)?;
     Ok(NewQueue {
         vhost: named(body, "vhost")?,
-        durable: body.flag("durable")?,
+        durable: body.flag_or("durable", true)?,
         auto_delete: body.flag("auto_delete")?,
         server_named: name.starts_with("amq.gen-"),
         arguments: arguments(body)?,

@@ -13,11 +13,23 @@ fn names(list: &Value) -> Vec<&str> {
 async fn a_node_tells_what_monitoring_reads() {
     let api = ready().await;
     let node = api.get("nodes/node1").await;
-    for number in ["mem_limit", "disk_free_limit", "sockets_total", "proc_used"] {
+    for number in [
+        "mem_limit",
+        "disk_free_limit",
+        "sockets_total",
+        "proc_used",
+        "proc_total",
+    ] {
         assert!(node[number].as_u64().unwrap() > 0, "{number}: {node}");
     }
     assert!(node["run_queue"].is_u64());
-    assert_eq!(node["mem_limit"], node["queued_bytes_limit"]);
+    // Without messages, both are what the process has beside them.
+    let number = |name: &str| node[name].as_u64().unwrap();
+    assert_eq!(
+        number("mem_limit"),
+        number("mem_used") + number("queued_bytes_limit")
+    );
+    assert_eq!(node["being_drained"], false);
     assert_eq!(node["sockets_total"], node["fd_total"]);
     assert_eq!(node["rates_mode"], "basic");
     assert_eq!(
@@ -206,4 +218,22 @@ async fn definitions_have_an_old_name_and_are_saved_under_any() {
     assert!(header("definitions/%2F?download=x").await.is_some());
     assert_eq!(header("definitions").await, None);
     assert_eq!(api.try_get("definitions?download=a%22b").await.0, 400);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_may_come_with_permissions() {
+    let api = ready().await;
+    let user = |vhost: &str, read: &str| {
+        let permissions = json!({vhost: {"configure": "", "write": "^a", "read": read}});
+        json!({"password": "secret12", "tags": "", "permissions": permissions})
+    };
+    assert_eq!(api.put("users/ann", user("/", ".*")).await, 201);
+    assert_eq!(
+        api.get("permissions/%2F/ann").await,
+        json!({"user": "ann", "vhost": "/", "configure": "", "write": "^a", "read": ".*"})
+    );
+    let reason = api.refused("users/bob", user("/", "(")).await;
+    assert!(reason.starts_with("/: read is no"), "{reason}");
+    assert_eq!(api.put("users/bob", user("none", "")).await, 404);
+    assert_eq!(api.try_get("users/bob").await.0, 404, "nothing is made");
 }

@@ -207,29 +207,9 @@ async fn one_virtual_host_can_be_copied_into_another() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_imported_of_what_cannot_all_be() {
     let api = ready().await;
-    let mut amqp = Amqp::open(&api.node).await;
-    Declared::new().declare(&mut amqp).await;
-    let exclusive = QueueDeclare {
-        queue: short("locked"),
-        exclusive: true,
-        ..QueueDeclare::default()
-    };
-    amqp.call(exclusive, "queue.declare-ok").await;
     let good = json!({"name": "new", "vhost": "/", "durable": true});
     let queues = |other: Value| json!({"queues": [good, other]});
-    let bindings = |source: &str, name: &str| {
-        let binding = json!({"source": source, "vhost": "/", "destination": name, "destination_type": "queue", "routing_key": ""});
-        json!({"queues": [good], "bindings": [binding]})
-    };
     for (definitions, why) in [
-        (
-            queues(json!({"name": "q", "vhost": "/", "durable": false})),
-            "queue 'q' in vhost '/' would be refused: inequivalent arg 'durable'",
-        ),
-        (
-            queues(json!({"name": "locked", "vhost": "/"})),
-            "exclusive access",
-        ),
         (
             queues(json!({"name": "x", "vhost": "none"})),
             "queue 'x' in vhost 'none'",
@@ -249,10 +229,6 @@ async fn nothing_is_imported_of_what_cannot_all_be() {
         ),
         (queues(json!("x")), "queues[1]"),
         (json!({"queues": {}}), "queues must be a list"),
-        (bindings("none", "new"), "the binding from 'none' to 'new'"),
-        (bindings("", "new"), "default exchange"),
-        (bindings("x/%", "none"), "no queue 'none'"),
-        (bindings("amq.direct", "locked"), "exclusive access"),
         (
             json!({"queues": [good], "exchanges": [{"name": "x", "vhost": "/", "type": "x-none"}]}),
             "unknown exchange type",
@@ -278,6 +254,111 @@ async fn nothing_is_imported_of_what_cannot_all_be() {
         "bindings": [{"source": "amq.topic", "vhost": "w", "destination": "amq.gen-x", "destination_type": "queue", "routing_key": "#"}]
     });
     assert_eq!(import(&api, "definitions", &whole).await.0, 204);
+}
+
+/// As in RabbitMQ, whose exports have such things. What is not the broker's own is named.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_would_harm_nobody_is_passed_over() {
+    let api = ready().await;
+    let mut amqp = Amqp::open(&api.node).await;
+    Declared::new().declare(&mut amqp).await;
+    let exclusive = QueueDeclare {
+        queue: short("locked"),
+        exclusive: true,
+        ..QueueDeclare::default()
+    };
+    amqp.call(exclusive, "queue.declare-ok").await;
+    let binding = |source: &str, name: &str, key: &str| json!({"source": source, "vhost": "/", "destination": name, "destination_type": "queue", "routing_key": key});
+    let exchange = |name: &str, kind: &str| json!({"name": name, "vhost": "/", "type": kind, "durable": true, "arguments": {}});
+    let definitions = json!({
+        "exchanges": [exchange("", "direct"), exchange("amq.topic", "topic"), exchange("amq.rabbitmq.trace", "topic"), exchange("x/%", "fanout")],
+        "queues": [
+            {"name": "q", "vhost": "/", "durable": false}, {"name": "locked", "vhost": "/"},
+            {"name": "s", "vhost": "/", "arguments": {"x-queue-type": "stream"}}, {"name": "new", "vhost": "/"}
+        ],
+        "bindings": [
+            binding("", "new", "new"), binding("", "new", "other"), binding("none", "new", ""), binding("x/%", "none", ""),
+            binding("amq.direct", "locked", ""), binding("amq.direct", "s", ""), binding("amq.direct", "new", "k")
+        ],
+    });
+    let (status, _, report) = api
+        .post("definitions?dry_run=true", definitions.clone())
+        .await;
+    assert_eq!(status, 200, "{report}");
+    let named: Vec<String> = report["without_effect"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|row| format!("{}: {}", row["object"], row["what"]).replace('"', ""))
+        .collect();
+    let missing = "not taken over: an end of it is missing, or a connection's own";
+    for (place, expected) in [
+        "exchange 'x/%' in vhost '/': stays as it is: inequivalent arg 'type'".to_owned(),
+        "queue 'q' in vhost '/': stays as it is: inequivalent arg 'durable'".to_owned(),
+        "queue 'locked' in vhost '/': stays as it is: cannot obtain exclusive access".to_owned(),
+        "queue 's' in vhost '/': not taken over: there are no streams here".to_owned(),
+        "the binding from '' to 'new' in vhost '/': not taken over: the default exchange takes no bindings".to_owned(),
+        format!("the binding from 'none' to 'new' in vhost '/': {missing}"),
+        format!("the binding from 'x/%' to 'none' in vhost '/': {missing}"),
+        format!("the binding from 'amq.direct' to 'locked' in vhost '/': {missing}"),
+        format!("the binding from 'amq.direct' to 's' in vhost '/': {missing}"),
+    ]
+    .iter()
+    .enumerate()
+    {
+        assert!(named[place].starts_with(expected), "{named:#?}\n{expected}");
+    }
+    assert_eq!(named.len(), 9, "{named:#?}");
+    for _ in 0..2 {
+        assert_eq!(import(&api, "definitions", &definitions).await.0, 204);
+    }
+    assert_eq!(api.get("queues/%2F/q").await["durable"], true);
+    assert_eq!(api.get("queues/%2F/new").await["durable"], true);
+    let bound = api.get("queues/%2F/new/bindings").await;
+    assert_eq!(bound.as_array().unwrap().len(), 2, "{bound}");
+}
+
+/// `curl -F file=@d.json`, what editors put before a text, what PowerShell writes, and limits as
+/// `rabbitmqctl export_definitions` has them.
+#[tokio::test(flavor = "multi_thread")]
+async fn files_come_in_as_people_save_them() {
+    let api = ready().await;
+    let named = |vhost: &str| {
+        json!({"vhosts": [{"name": vhost, "limits": [["max-queues", 7]]}]}).to_string()
+    };
+    let utf16 = |text: &str| {
+        let marked = format!("\u{feff}{text}");
+        marked.encode_utf16().flat_map(u16::to_le_bytes).collect()
+    };
+    let form = |field: &str, text: &str| {
+        format!("--b\r\nContent-Disposition: form-data; name=\"{field}\"; filename=\"d.json\"\r\n\r\n{text}\r\n--b--\r\n").into_bytes()
+    };
+    let uploaded = api.with("content-type", "multipart/form-data; boundary=b");
+    for (name, api, body) in [
+        (
+            "marked",
+            &api,
+            format!("\u{feff}{}", named("marked")).into_bytes(),
+        ),
+        ("utf16", &api, utf16(&named("utf16"))),
+        ("form", &uploaded, form("file", &named("form"))),
+    ] {
+        let (status, _, answer) = api.send(Method::POST, "definitions", body).await;
+        assert_eq!(status, 204, "{name}: {answer}");
+        let limits = api.get(&format!("vhost-limits/{name}")).await;
+        assert_eq!(limits[0]["value"], json!({"max-queues": 7}));
+    }
+    for (api, body, why) in [
+        (&uploaded, form("other", "{}"), "no field named file"),
+        (&uploaded, form("file", "{"), "not_json"),
+        (&uploaded, b"--c".to_vec(), "multipart"),
+        (&api, b"{\"queues\": \"\xff\"}".to_vec(), "UTF-8"),
+    ] {
+        let (status, _, answer) = api.send(Method::POST, "definitions", body).await;
+        assert_eq!(status, 400, "{answer}");
+        let reason = answer["reason"].as_str().unwrap();
+        assert!(reason.contains(why), "{reason}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -371,7 +452,7 @@ async fn a_dry_run_checks_everything_and_changes_nothing() {
     expected["without_effect"] =
         json!([{"object": "queue 'q' in vhost 'v'", "what": "x-max-length"}]);
     assert_eq!(answer, expected);
-    let bad = json!({"bindings": [{"source": "none", "vhost": "/", "destination": "q", "destination_type": "queue", "routing_key": "k", "arguments": {}}]});
+    let bad = json!({"queues": [{"name": "amq.x", "vhost": "/"}]});
     let (status, ..) = api.post("definitions?dry_run=true", bad).await;
     assert_eq!(status, 400);
     assert_eq!(before, api.get("routing/digest").await);

@@ -184,6 +184,12 @@ pub(crate) const PREDECLARED: [(&str, &str); 6] = [
     ("amq.topic", "topic"),
 ];
 
+/// Whether every virtual host has an exchange of that name from the start.
+#[must_use]
+pub fn is_predeclared(exchange: &str) -> bool {
+    PREDECLARED.iter().any(|(name, _)| *name == exchange)
+}
+
 /// A message on its way through the exchanges; its properties are parsed when the first exchange asks for them.
 pub(crate) struct Message<'a> {
     pub keys: &'a [&'a [u8]],

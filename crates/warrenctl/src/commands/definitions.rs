@@ -11,6 +11,7 @@ use super::user::Force;
 use crate::client::{Method, Request, segment};
 use crate::failure::Failure;
 use crate::output;
+use crate::text;
 
 /// Large definitions take their time.
 const DEADLINE: Duration = Duration::from_secs(130);
@@ -118,11 +119,8 @@ pub fn import(
     force: Force,
 ) -> Result<(), Failure> {
     let (name, read) = match file {
-        Some(file) => (file.display().to_string(), std::fs::read_to_string(file)),
-        None => (
-            "standard input".to_owned(),
-            std::io::read_to_string(std::io::stdin()),
-        ),
+        Some(file) => (file.display().to_string(), text::of_file(file)),
+        None => ("standard input".to_owned(), text::of_standard_input()),
     };
     let text = read.map_err(|error| Failure::Input(format!("cannot read {name}: {error}")))?;
     let definitions: Value = serde_json::from_str(&text)

@@ -68,6 +68,7 @@ const PURE: &[&str] = &[
 const PURE_DEPENDENCIES: &[&str] = &[
     "blake3",
     "bytes",
+    "fancy-regex",
     "hashbrown",
     "memchr",
     "regex",

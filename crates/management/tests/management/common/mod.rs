@@ -237,11 +237,17 @@ impl Api {
         self.send(Method::DELETE, path, "").await.0.as_u16()
     }
 
+    /// Requests with a header.
+    pub fn with(&self, header: &str, value: &str) -> Self {
+        Self {
+            header: Some((header.to_owned(), value.to_owned())),
+            ..self.clone()
+        }
+    }
+
     /// A DELETE with a header.
     pub async fn delete_with(&self, path: &str, header: &str, value: &str) -> u16 {
-        let mut api = self.clone();
-        api.header = Some((header.to_owned(), value.to_owned()));
-        api.delete(path).await
+        self.with(header, value).delete(path).await
     }
 
     /// Status and body of a GET of a whole path.

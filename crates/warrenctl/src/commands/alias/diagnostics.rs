@@ -15,6 +15,9 @@ const CONNECT: Duration = Duration::from_secs(2);
 
 /// Prints all lists, each under the command that shows it alone.
 pub fn report(context: &Context, options: &Options) -> Result<(), Failure> {
+    // Whoever may not look is refused before anything is printed.
+    let answer = context.client.get("/api/vhosts", &[])?;
+    let vhosts = listing::rows(&answer, "/api/vhosts")?;
     let all = || AllColumns { show: Vec::new() };
     let print = |title: &str, command: &Command| {
         output::write(&format!("\n# {title}\n"))?;
@@ -27,8 +30,6 @@ pub fn report(context: &Context, options: &Options) -> Result<(), Failure> {
     print("list_vhosts", &Command::ListVhosts(all()))?;
     print("list_users", &Command::ListUsers)?;
     print("list_global_parameters", &Command::ListGlobalParameters)?;
-    let answer = context.client.get("/api/vhosts", &[])?;
-    let vhosts = listing::rows(&answer, "/api/vhosts")?;
     for name in vhosts.iter().filter_map(|vhost| vhost["name"].as_str()) {
         let vhost = || Vhost {
             vhost: name.to_owned(),

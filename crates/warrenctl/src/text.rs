@@ -1,0 +1,48 @@
+//! Text files as people save them: with a byte-order mark, too, or in UTF-16, as PowerShell writes
+//! them.
+
+use std::io::{self, Read};
+use std::path::Path;
+
+use encoding_rs::UTF_8;
+
+/// What a file says.
+pub fn of_file(path: &Path) -> io::Result<String> {
+    decoded(&std::fs::read(path)?)
+}
+
+/// What comes through a pipe.
+pub fn of_standard_input() -> io::Result<String> {
+    let mut bytes = Vec::new();
+    io::stdin().read_to_end(&mut bytes)?;
+    decoded(&bytes)
+}
+
+fn decoded(bytes: &[u8]) -> io::Result<String> {
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed {
+        let why = "it is no text in UTF-8 or UTF-16";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    Ok(text.into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn marks_are_no_part_of_a_text() {
+        for bytes in [
+            b"s\xc3\xa4".as_slice(),
+            b"\xef\xbb\xbfs\xc3\xa4",
+            b"\xff\xfes\0\xe4\0",
+            b"\xfe\xff\0s\0\xe4",
+        ] {
+            assert_eq!(decoded(bytes).unwrap(), "s\u{e4}");
+        }
+        assert!(decoded(b"s\xe4").is_err());
+    }
+}
