@@ -416,6 +416,7 @@ impl Table {
                 value,
             ),
         }
+        self.policies_loaded();
     }
 
     /// Deletes all that is not durable.

@@ -2,7 +2,7 @@
 //!
 //! Of the policies that match an object the one with the greatest priority applies, whole; among equals the one whose name comes first. The same goes for
 //! operator policies. Where both set a key, the lower number applies if the key is a bound ([`BOUNDS`]), the higher one if it is a least one ([`LEAST`]), else
-//! what the operator says.
+//! what the operator says. A policy with a key that a queue's type lacks does not match the queue.
 //! What is derived from policies is kept as they change, so that routing does not ask for them: an exchange's alternate exchange, and how many replicas a
 //! quorum queue asks for. A new key that acts on routing or placement is kept alike in [`Table::policies_changed`]; one that acts on a queue's contents is
 //! asked for with [`Table::policy_of_queue`].
@@ -38,6 +38,31 @@ const LEAST: [&[u8]; 2] = [GROUP_SIZE.as_bytes(), b"delayed-retry-min"];
 const ALTERNATE: &str = "alternate-exchange";
 /// How many replicas quorum queues are to have.
 const GROUP_SIZE: &str = "target-group-size";
+/// Keys that only streams have. These three lists are RabbitMQ's `unsupported_policies`.
+const STREAM_KEYS: [&str; 3] = [
+    "initial-cluster-size",
+    "max-age",
+    "stream-max-segment-size-bytes",
+];
+/// Keys that classic queues lack.
+const QUORUM_KEYS: [&str; 5] = [
+    "dead-letter-strategy",
+    "delivery-limit",
+    "max-in-memory-bytes",
+    "max-in-memory-length",
+    GROUP_SIZE,
+];
+/// Keys that quorum queues lack.
+const CLASSIC_KEYS: [&str; 8] = [
+    "ha-mode",
+    "ha-params",
+    "ha-promote-on-failure",
+    "ha-promote-on-shutdown",
+    "ha-sync-mode",
+    "max-priority",
+    "queue-master-locator",
+    "queue-mode",
+];
 /// A pattern's compiled size.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
@@ -66,14 +91,18 @@ pub(crate) struct Policies {
 struct Known {
     policy: Policy,
     pattern: Pattern,
+    /// Classic queues have all its keys.
+    suits_classic: bool,
+    /// Quorum queues have all its keys.
+    suits_quorum: bool,
 }
 
 /// An object that a policy may apply to.
 #[derive(Clone, Copy)]
 enum Object<'a> {
     Exchange(&'a str),
-    /// Name and type.
-    Queue(&'a str, &'a str),
+    /// Name, type, and the cluster's level.
+    Queue(&'a str, &'a str, Level),
 }
 
 impl Known {
@@ -84,7 +113,26 @@ impl Known {
                 policy.name
             ))
         })?;
-        Ok(Self { policy, pattern })
+        let lacks = |keys: &[&str]| {
+            !keys
+                .iter()
+                .chain(&STREAM_KEYS)
+                .any(|key| sets(&policy, key))
+        };
+        Ok(Self {
+            suits_classic: lacks(&QUORUM_KEYS),
+            suits_quorum: lacks(&CLASSIC_KEYS),
+            policy,
+            pattern,
+        })
+    }
+
+    fn suits(&self, kind: &str) -> bool {
+        if kind == queue_arguments::QUORUM {
+            self.suits_quorum
+        } else {
+            self.suits_classic
+        }
     }
 
     fn applies(&self, object: Object<'_>) -> bool {
@@ -93,7 +141,7 @@ impl Known {
                 let all = matches!(self.policy.apply_to, ApplyTo::All | ApplyTo::Exchanges);
                 (name, all)
             }
-            Object::Queue(name, kind) => {
+            Object::Queue(name, kind, level) => {
                 let fits = match self.policy.apply_to {
                     ApplyTo::All | ApplyTo::Queues => true,
                     ApplyTo::ClassicQueues => kind == "classic",
@@ -101,7 +149,11 @@ impl Known {
                     ApplyTo::Streams => kind == "stream",
                     ApplyTo::Exchanges => false,
                 };
-                (name, fits)
+                // Nodes of older releases look at no keys, and all have to agree on replicas.
+                (
+                    name,
+                    fits && (level < Level::KEYS_BY_TYPE || self.suits(kind)),
+                )
             }
         };
         fits && self.pattern.is_match(name)
@@ -192,13 +244,13 @@ impl Policies {
     }
 
     /// How many replicas a queue asks for: by its argument or by policy, whichever is more, as in RabbitMQ; 0 if neither says.
-    pub(crate) fn group_size(&self, queue: &Queue) -> u32 {
+    pub(crate) fn group_size(&self, queue: &Queue, level: Level) -> u32 {
         let by_argument = queue_arguments::group_size(&queue.arguments).unwrap_or(0);
         let kind = queue_arguments::type_name(&queue.arguments);
         if kind != queue_arguments::QUORUM {
             return by_argument;
         }
-        let effective = self.effective(Object::Queue(&queue.name, kind));
+        let effective = self.effective(Object::Queue(&queue.name, kind, level));
         let definition = FieldTable::parse(&effective.definition).unwrap_or_default();
         let by_policy = definition
             .get(GROUP_SIZE)
@@ -274,7 +326,7 @@ impl Table {
 
     /// Derives anew what is kept of policies. `gone`: one that does not hold any more.
     fn policies_changed(&mut self, vhost: u32, gone: Option<&Policy>) {
-        let known = &self.vhosts[vhost];
+        let (known, level) = (&self.vhosts[vhost], self.level());
         // Most policies set neither, and then nothing is kept of any: an import of many asks none of them about each exchange and queue.
         let matters = |key| known.policies.all().chain(gone).any(|p| sets(p, key));
         if matters(ALTERNATE) {
@@ -286,13 +338,13 @@ impl Table {
         if matters(GROUP_SIZE) {
             for slot in known.queues.values() {
                 let queue = &mut self.queues[*slot];
-                let group_size = known.policies.group_size(queue);
+                let group_size = known.policies.group_size(queue, level);
                 ask_for(&mut self.group_sizes, queue, group_size);
             }
         }
     }
 
-    /// All policies of a table that is restored are there.
+    /// All policies of a table that is restored are there, or the level has changed which apply.
     pub(crate) fn policies_loaded(&mut self) {
         let vhosts: Vec<u32> = self.vhost_numbers.values().copied().collect();
         for vhost in vhosts {
@@ -401,7 +453,7 @@ impl Table {
         let number = self.find_vhost(vhost);
         number.map_or_else(Effective::default, |number| {
             let policies = &self.vhosts[number].policies;
-            policies.effective(Object::Queue(name, kind))
+            policies.effective(Object::Queue(name, kind, self.level()))
         })
     }
 

@@ -258,7 +258,7 @@ impl Table {
                 .or_default()
                 .insert(id);
         }
-        let group_size = self.vhosts[vhost].policies.group_size(&queue);
+        let group_size = self.vhosts[vhost].policies.group_size(&queue, self.level());
         ask_for(&mut self.group_sizes, &mut queue, group_size);
         let slot = self.queues.insert(queue);
         let queues = &self.queues;

@@ -4,7 +4,7 @@
 mod world;
 
 use warren_model::command::{ApplyTo, DeclareQueue, Policy};
-use warren_model::{Command, ShardId};
+use warren_model::{Command, Level, ShardId};
 use warren_protocol::{OwnedValue, Table as FieldTable};
 use warren_routing::{Applied, Table};
 use world::{World, args, delete_exchange, text};
@@ -372,4 +372,45 @@ fn what_makes_no_sense_is_refused_and_changes_nothing() {
     w.table
         .apply(index, &[alternate("p", ".*", 0, "a")], &mut applied);
     assert!(applied.changes.is_empty());
+}
+
+#[test]
+fn a_policy_passes_over_queues_whose_type_lacks_one_of_its_keys() {
+    let mut w = World::new();
+    let keys = ["max-length", "target-group-size", "max-age", "ha-params"];
+    for (priority, key) in (0..).zip(keys) {
+        let definition = args([(key, OwnedValue::I64(5)), ("expires", OwnedValue::I64(9))]);
+        w.done(Command::PutPolicy(policy(key, "", priority, definition)));
+    }
+    w.done(Command::PutPolicy(Policy {
+        operator: true,
+        ..policy("o", "", 0, args([("delivery-limit", OwnedValue::I64(1))]))
+    }));
+    w.run(Command::DeclareQueue(DeclareQueue {
+        arguments: args([("x-queue-type", text("quorum"))]),
+        ..world::queue("q")
+    }));
+    let applying = |w: &World, kind| {
+        let found = w.table.policy_of_queue("/", "q", kind);
+        let names = found.policy.into_iter().chain(found.operator_policy);
+        names.map(str::to_owned).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        applying(&w, "quorum"),
+        ["ha-params", "o"],
+        "as older nodes have it"
+    );
+    assert_eq!(w.table.group_size(ShardId(0)), 0);
+
+    w.done(Command::RaiseLevel {
+        level: Level::KEYS_BY_TYPE.0,
+    });
+    assert_eq!(applying(&w, "quorum"), ["target-group-size", "o"]);
+    assert_eq!(w.table.group_size(ShardId(0)), 5);
+    assert_eq!(restored(&w).group_size(ShardId(0)), 5);
+    assert_eq!(applying(&w, "classic"), ["ha-params"]);
+    w.done(delete("ha-params", false));
+    assert_eq!(applying(&w, "classic"), ["max-length"]);
+    let of_exchange = w.table.policy_of_exchange("/", "amq.topic");
+    assert_eq!(of_exchange.policy, Some("max-age"));
 }
