@@ -186,7 +186,7 @@ pub(crate) fn who() -> Who {
 }
 
 impl Login {
-    fn who(&self) -> Who {
+    pub(crate) fn who(&self) -> Who {
         Who {
             user: String::from_utf8_lossy(&self.user).into_owned(),
             peer: self.peer.to_string(),

@@ -1,4 +1,5 @@
-//! An AMQP client of the node's own, inside the process: what the API does to queues' contents goes through a session like everybody's.
+//! An AMQP client of the node's own, inside the process: the API gets, purges and deletes through a
+//! session like everybody's.
 //!
 //! Flow: [`Client::open`] gives one end of a pipe to [`Node::serve`] and logs in on the other as the user who asks over HTTP, from that user's address;
 //! an operation or two follow, then [`Client::close`]. Dropping a client ends its session, too: what it got and did not settle goes back to the queue.
@@ -14,11 +15,10 @@ use tokio::time::{Instant, timeout_at};
 use warren_model::Refusal;
 use warren_node::Node;
 use warren_protocol::{
-    BasicAck, BasicGet, BasicNack, BasicPublish, CLASS_BASIC, CONNECTION_FORCED, ConfirmSelect,
-    ConnectionClose, ConnectionOpen, ConnectionStartOk, ConnectionTuneOk, DecodeError,
-    FRAME_OVERHEAD, FrameKind, INTERNAL_ERROR, Method, NOT_ALLOWED, OwnedTable, OwnedValue,
-    PROTOCOL_HEADER, QueueDeclare, QueueDelete, QueuePurge, RESOURCE_ERROR, ShortStr, Table,
-    parse_content_header, parse_frame, reply_name, write_content,
+    BasicAck, BasicGet, BasicNack, CONNECTION_FORCED, ConnectionClose, ConnectionOpen,
+    ConnectionStartOk, ConnectionTuneOk, DecodeError, FRAME_OVERHEAD, FrameKind, INTERNAL_ERROR,
+    Method, NOT_ALLOWED, OwnedTable, OwnedValue, PROTOCOL_HEADER, QueueDeclare, QueueDelete,
+    QueuePurge, RESOURCE_ERROR, ShortStr, Table, parse_content_header, parse_frame, reply_name,
 };
 
 /// For all that a client does, from opening to closing.
@@ -34,7 +34,6 @@ pub(crate) struct Client {
     node: Arc<Node>,
     stream: DuplexStream,
     incoming: BytesMut,
-    frame_max: u32,
     deadline: Instant,
 }
 
@@ -94,7 +93,6 @@ impl Client {
             node: node.clone(),
             stream,
             incoming: BytesMut::new(),
-            frame_max: 0,
             deadline: Instant::now() + DEADLINE,
         };
         client.log_in(login).await?;
@@ -124,7 +122,6 @@ impl Client {
         self.send(0, start_ok).await?;
         let tune = self.expect("connection.tune").await?;
         if let Method::ConnectionTune(tune) = Method::decode(&tune).map_err(undecodable)? {
-            self.frame_max = tune.frame_max;
             let tune_ok = ConnectionTuneOk {
                 channel_max: tune.channel_max,
                 frame_max: tune.frame_max,
@@ -148,53 +145,6 @@ impl Client {
             ..QueueDeclare::default()
         };
         self.call(declare, "queue.declare-ok").await.map(drop)
-    }
-
-    /// Publishes a message and waits until it is confirmed. Says whether it was routed to any queue.
-    pub(crate) async fn publish(
-        &mut self,
-        exchange: &str,
-        routing_key: &str,
-        properties: &[u8],
-        body: &[u8],
-    ) -> Result<bool, Error> {
-        let select = ConfirmSelect { no_wait: false };
-        self.call(select, "confirm.select-ok").await?;
-        let publish = BasicPublish {
-            exchange: short("name of the exchange", exchange)?,
-            routing_key: short("routing key", routing_key)?,
-            mandatory: true,
-            immediate: false,
-        };
-        let mut bytes = Vec::new();
-        Method::from(publish).write(CHANNEL, &mut bytes);
-        write_content(
-            &mut bytes,
-            CHANNEL,
-            self.frame_max,
-            CLASS_BASIC,
-            properties,
-            body,
-        );
-        self.write(&bytes).await?;
-        drop(bytes);
-        let mut routed = true;
-        loop {
-            let payload = self.method("basic.ack").await?;
-            match Method::decode(&payload).map_err(undecodable)?.name() {
-                "basic.ack" => return Ok(routed),
-                "basic.return" => {
-                    routed = false;
-                    self.content().await?;
-                }
-                "basic.nack" => {
-                    return Err(Error::unavailable(
-                        "the message was not taken: a queue is full, or its owner cannot be reached now",
-                    ));
-                }
-                other => return Err(astray(other, "basic.ack")),
-            }
-        }
     }
 
     /// Gets a message, to be settled, if there is one.

@@ -275,9 +275,13 @@ pub(crate) async fn aliveness(
 ) -> Result<Json<Value>, Error> {
     let mut client = Client::open(&node, &login, &vhost).await?;
     client.declare(ALIVENESS_QUEUE).await?;
-    let routed = client
-        .publish("", ALIVENESS_QUEUE, &[0, 0], b"test_message")
-        .await?;
+    let draft = warren_node::Draft {
+        exchange: b"",
+        routing_key: ALIVENESS_QUEUE.as_bytes(),
+        properties: &[0, 0],
+        body: b"test_message",
+    };
+    let routed = crate::messages::publish_as(&node, &login, &vhost, &draft).await?;
     let got = client.get(ALIVENESS_QUEUE).await?;
     if !routed || got.is_none() {
         return Err(Error::unavailable(format!(

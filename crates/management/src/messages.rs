@@ -1,11 +1,12 @@
 //! Messages: publishing one, getting some, purging a queue. For tests and for looking into things, not for traffic.
 //!
-//! All of it goes through a session of the user who asks (see [`crate::amqp`]), so the tag `management` and AMQP's permissions are what it takes.
+//! All of it is done as the user who asks, so it takes the tag `management` and AMQP's permissions.
+//! Gets and purges go through a session of that user (see [`crate::amqp`]).
 //! Messages are got with their settlement outstanding and settled together at the end: what is not answered goes back to the queue.
 //! Departs from RabbitMQ: a get ends early, with what it has, at [`GOT_BYTES_MAX`] or when its time is over.
 
 use crate::access::Login;
-use crate::amqp::{Client, Got, Settle};
+use crate::amqp::{Client, DEADLINE, Got, Settle};
 use crate::bounds::Bounds;
 use crate::error::Error;
 use crate::extract::{Body, Names};
@@ -16,7 +17,9 @@ use axum::{Extension, Json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use std::sync::Arc;
 use std::time::Duration;
+use warren_node::{Draft, Node, PublishError};
 
 /// After so many bytes of bodies, no more messages are got for one answer.
 const GOT_BYTES_MAX: usize = 16 << 20;
@@ -43,19 +46,35 @@ pub(crate) async fn publish(
     };
     let payload = payload(&mut body)?;
     drop(body);
-    if node.alarm() {
-        // A session would wait until the alarm ends, and publish then, though nobody waits for it any more.
-        return Err(Error::unavailable(
-            "publishers are blocked: a node is low on memory or disk",
-        ));
-    }
-    let mut client = Client::open(&node, &login, &vhost).await?;
     let exchange = exchange_name(&exchange);
-    let routed = client
-        .publish(exchange, &key, &properties, &payload)
-        .await?;
-    client.close().await;
+    crate::check_name("name of the exchange", exchange)?;
+    crate::check_name("routing key", &key)?;
+    let draft = Draft {
+        exchange: exchange.as_bytes(),
+        routing_key: key.as_bytes(),
+        properties: &properties,
+        body: &payload,
+    };
+    let routed = publish_as(&node, &login, &vhost, &draft).await?;
     Ok(Json(json!({"routed": routed})))
+}
+
+/// Publishes with a user's permissions, and waits until the queues have the message. False if it
+/// was routed to none.
+pub(crate) async fn publish_as(
+    node: &Arc<Node>,
+    login: &Login,
+    vhost: &str,
+    draft: &Draft<'_>,
+) -> Result<bool, Error> {
+    let published = warren_node::publish(node, &login.who(), vhost, draft, DEADLINE).await;
+    published.map_err(|error| match error {
+        PublishError::Refused(refusal) => refusal.into(),
+        PublishError::Blocked
+        | PublishError::NoLease
+        | PublishError::NotTaken
+        | PublishError::Unknown(_) => Error::unavailable(error.to_string()),
+    })
 }
 
 /// The message's body, taken out of the request's.

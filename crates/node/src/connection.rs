@@ -17,7 +17,7 @@ pub(crate) use inbox::Inbox;
 
 use crate::audit::{self, Who};
 use crate::churn::Churned;
-use crate::client::{Client, IN_FLIGHT_MAX};
+use crate::client::Client;
 use crate::login_counts::LoginOver;
 use crate::meter::{self, MessageStats, Meter, rated};
 use crate::node::Node;
@@ -272,7 +272,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let now = Instant::now();
             self.tick(now);
             self.node.count_messages(counts - self.reported, now);
-            self.client.count_traffic(now);
+            self.client.publisher().count_traffic(now);
             self.reported = counts;
         }
     }
@@ -371,7 +371,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// While a publish is held back, reading goes on until the buffer is full: so the client's end is noticed.
     fn wants_input(&mut self) -> bool {
         !self.end
-            && self.client.in_flight_bytes() < IN_FLIGHT_MAX
+            && self.client.publisher().has_room()
             && self.output.asked_for(self.session.out()) < WRITE_MAX
             && self.read.len() < self.read_max()
     }
@@ -454,7 +454,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 shard,
                 number,
                 refused,
-            }) => client.published(shard, number, &refused),
+            }) => client.publisher().published(shard, number, &refused),
             Inbox::Owner(ToSession::Answer { id, answer }) => client.answered(session, id, answer),
             Inbox::Owner(ToSession::AskLeave { consumer }) => session.wants_leave(consumer, client),
             Inbox::Owner(ToSession::GiveBack { consumer, unused }) => {

@@ -33,13 +33,15 @@ mod outbox;
 mod owners;
 mod parting;
 mod permissions;
+mod publisher;
 mod recovery;
 mod registry;
 mod replicas;
 mod roster;
-mod routes;
 pub mod spans;
 mod table_diff;
+#[cfg(test)]
+mod testing;
 mod traffic;
 mod turns;
 mod vhosts;
@@ -60,6 +62,8 @@ pub use moves::ReplicaMove;
 pub use node::{CLUSTER_NAME, Node, NodeError};
 pub use observe::{LinkStatus, LinkTraffic, NodeInfo, Observed};
 pub use older::Remedy;
+pub use publisher::Draft;
+pub use publisher::single::{PublishError, publish};
 pub use registry::{
     Certificate, ChannelInfo, ConnectionInfo, ConsumerInfo, Detail, Live, Origin, TlsPeer,
 };

@@ -1,6 +1,6 @@
 //! A whole node: metadata group, links, lanes of queues and client sessions, wired together.
 //!
-//! A publish: session → [`crate::client`] (routes, batches) → lane of the owner, here or over a link → for a replicated queue: the log of its shard, and back →
+//! A publish: session → [`crate::publisher`] (routes, batches) → lane of the owner, here or over a link → for a replicated queue: the log of its shard, and back →
 //! [`crate::outbox`] → session of the consumer.
 //! A declare: session → [`crate::client`] → `Metadata::propose` → applied on every node that may route → reply.
 

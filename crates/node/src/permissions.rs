@@ -25,6 +25,12 @@ pub(crate) enum Access {
     Read,
 }
 
+/// Whether a user may publish messages whose `user_id` is another one.
+pub(crate) fn may_impersonate(table: &Table, user: &str) -> bool {
+    let user = table.user(user);
+    user.is_some_and(|user| user.tags.iter().any(|tag| tag == "impersonator"))
+}
+
 /// Compiled patterns of topic permissions that a session remembers.
 const TOPICS_MAX: usize = 64;
 

@@ -97,10 +97,31 @@ impl Table {
     /// If the exchange does not exist or is internal, or the properties are malformed and an exchange had to look at them. The queues
     /// found so far are then meaningless.
     pub fn route(&self, publish: &Publish<'_>, out: &mut Route) -> Result<(), RouteError> {
+        self.route_from(self.entrance(publish), publish, out)
+    }
+
+    /// The same for a message of the broker's own, which may enter by an internal exchange.
+    ///
+    /// # Errors
+    /// If the exchange does not exist, or had to look at properties that are malformed.
+    pub fn route_internally(
+        &self,
+        publish: &Publish<'_>,
+        out: &mut Route,
+    ) -> Result<(), RouteError> {
+        self.route_from(self.any_entrance(publish), publish, out)
+    }
+
+    fn route_from(
+        &self,
+        entrance: Result<(u32, Option<u32>), RouteError>,
+        publish: &Publish<'_>,
+        out: &mut Route,
+    ) -> Result<(), RouteError> {
         out.queues.clear();
         out.cacheable = true;
         out.hits.clear();
-        let (vhost, first) = self.entrance(publish)?;
+        let (vhost, first) = entrance?;
         let Some(first) = first else {
             self.route_by_queue_name(vhost, publish.routing_keys, &mut out.hits);
             self.collect(out);
@@ -120,15 +141,21 @@ impl Table {
 
     /// The virtual host, and the exchange that the message enters by; `None` is the default exchange.
     pub(crate) fn entrance(&self, publish: &Publish<'_>) -> Result<(u32, Option<u32>), RouteError> {
-        let name = || {
-            (
-                publish.vhost.to_owned(),
-                String::from_utf8_lossy(publish.exchange).into_owned(),
-            )
-        };
-        let missing = || {
-            let (vhost, exchange) = name();
-            RouteError::NoExchange { vhost, exchange }
+        let (vhost, first) = self.any_entrance(publish)?;
+        if first.is_some_and(|slot| self.exchanges[slot].internal) {
+            return Err(RouteError::Internal {
+                vhost: publish.vhost.to_owned(),
+                exchange: String::from_utf8_lossy(publish.exchange).into_owned(),
+            });
+        }
+        Ok((vhost, first))
+    }
+
+    /// The same, be the exchange internal or not.
+    fn any_entrance(&self, publish: &Publish<'_>) -> Result<(u32, Option<u32>), RouteError> {
+        let missing = || RouteError::NoExchange {
+            vhost: publish.vhost.to_owned(),
+            exchange: String::from_utf8_lossy(publish.exchange).into_owned(),
         };
         let vhost = self.find_vhost(publish.vhost).ok_or_else(missing)?;
         if publish.exchange.is_empty() {
@@ -137,10 +164,6 @@ impl Table {
         let slot = self
             .find_exchange(vhost, publish.exchange)
             .ok_or_else(missing)?;
-        if self.exchanges[slot].internal {
-            let (vhost, exchange) = name();
-            return Err(RouteError::Internal { vhost, exchange });
-        }
         Ok((vhost, Some(slot)))
     }
 

@@ -28,6 +28,7 @@ mod unacked;
 pub use connection::{Identity, Limits, Phase, Session};
 pub use consumers::Delivered;
 pub use host::{Check, Got, Host, Publish, Published, Reply, Request};
+pub use publish::{check_properties, check_size};
 pub use stats::{ChannelStatus, ConsumerStatus, MessageCounts};
 
 use warren_model::Refusal;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use warren_model::Refusal;
 use warren_protocol::{
-    BasicPublish, BasicReturn, CLASS_BASIC, FRAME_OVERHEAD, FrameKind, Method, NO_ROUTE,
-    NOT_IMPLEMENTED, Properties, SYNTAX_ERROR, ShortStr, parse_content_header, parse_frame,
-    property_flags, validate_properties, write_content,
+    BasicPublish, BasicReturn, CLASS_BASIC, DecodeError, FRAME_OVERHEAD, FrameKind, Method,
+    NO_ROUTE, NOT_IMPLEMENTED, Properties, SYNTAX_ERROR, ShortStr, parse_content_header,
+    parse_frame, property_flags, validate_properties, write_content,
 };
 
 /// A publish that is arriving in pieces.
@@ -188,13 +188,7 @@ impl Channel {
                 header.class
             )));
         }
-        if header.body_size > core.message_max {
-            let text = format!(
-                "message size {} is larger than configured max size {}",
-                header.body_size, core.message_max
-            );
-            return Err(Refusal::precondition_failed(text).into());
-        }
+        check_size(header.body_size, core.message_max)?;
         if header.body_size == 0 {
             return self
                 .finish_content(core, header.properties, Vec::new(), host)
@@ -301,7 +295,7 @@ impl Channel {
         whole: &Whole<'_>,
         host: &mut impl Host,
     ) -> Result<Flow, Fault> {
-        check_properties(whole.properties, &core.user, host)?;
+        check_properties(whole.properties, &core.user, || host.may_impersonate())?;
         let sequence = self.confirms.as_ref().map(|c| c.next());
         let publish = Publish {
             channel: self.number,
@@ -399,37 +393,58 @@ fn check_expiration(text: &str) -> Result<(), String> {
     }
 }
 
-/// Checks form and content of the properties. None at all, or delivery mode alone, is the usual case and costs next to nothing.
+/// Checks a body's size against the limit, both in bytes.
+///
+/// # Errors
+/// If it is larger (406).
+pub fn check_size(size: u64, max: u64) -> Result<(), Refusal> {
+    if size > max {
+        let text = format!("message size {size} is larger than configured max size {max}");
+        return Err(Refusal::precondition_failed(text));
+    }
+    Ok(())
+}
+
+/// Checks form and content of the properties. None at all, or delivery mode alone, is the usual
+/// case and costs next to nothing.
+///
+/// # Errors
+/// If they are malformed (502), or the expiration or the user id is wrong (406).
 #[inline]
-fn check_properties(raw: &[u8], user: &str, host: &impl Host) -> Result<(), Fault> {
+pub fn check_properties(
+    raw: &[u8],
+    user: &str,
+    may_impersonate: impl FnOnce() -> bool,
+) -> Result<(), Refusal> {
+    let malformed = |error: DecodeError| Refusal::new(error.reply_code(), error.to_string());
     if matches!(raw, [0, 0] | [0x10, 0, _]) {
         return Ok(());
     }
-    let flags = property_flags(raw)?;
+    let flags = property_flags(raw).map_err(malformed)?;
     // A second flag word: properties that nobody has defined, which consumers could not read.
     if flags.0 & 1 != 0 {
-        return Err(
-            Refusal::new(SYNTAX_ERROR, "property flags beyond those of class basic").into(),
-        );
+        return Err(Refusal::new(
+            SYNTAX_ERROR,
+            "property flags beyond those of class basic",
+        ));
     }
     if !flags.has_expiration() && !flags.has_user_id() {
-        return Ok(validate_properties(raw)?);
+        return validate_properties(raw).map_err(malformed);
     }
-    let properties = Properties::parse(raw)?;
+    let properties = Properties::parse(raw).map_err(malformed)?;
     if let Some(expiration) = properties.expiration
-        && let Err(reason) = check_expiration(expiration.as_str()?)
+        && let Err(reason) = check_expiration(expiration.as_str().map_err(malformed)?)
     {
         let text = format!("invalid expiration '{expiration}': {reason}");
-        return Err(Refusal::precondition_failed(text).into());
+        return Err(Refusal::precondition_failed(text));
     }
     if let Some(claimed) = properties.user_id
         && claimed.as_bytes() != user.as_bytes()
-        && !host.may_impersonate()
+        && !may_impersonate()
     {
         return Err(Refusal::precondition_failed(format!(
             "user_id property set to '{claimed}' but authenticated user was '{user}'"
-        ))
-        .into());
+        )));
     }
     Ok(())
 }

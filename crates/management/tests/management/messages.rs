@@ -195,6 +195,9 @@ async fn errors_are_amqps() {
     bad["properties"] = json!({"user_id": "somebody"});
     let text = post(DEFAULT, bad.clone(), 400).await;
     assert!(text.starts_with("user_id property set to"), "{text}");
+    bad["properties"] = json!({"headers": {"h": "x".repeat(200_000)}});
+    let text = post(DEFAULT, bad.clone(), 400).await;
+    assert!(text.ends_with("frame_max is 131072"), "{text}");
     bad["properties"] = json!({"expiration": "soon"});
     assert_eq!(
         post(DEFAULT, bad, 400).await,

@@ -1,21 +1,21 @@
 //! What a session asks its node: checks on the local table, publishes, requests, settlements.
 
 use super::requests::unavailable;
-use super::{ATTACHMENT_SHIFT, Attachment, Client, Target, Then};
+use super::{ATTACHMENT_SHIFT, Attachment, Client, Then};
 use crate::audit::{self, Who};
 use crate::churn::Churned;
 use crate::connection::Inbox;
 use crate::limits::ConnectionBounds;
 use crate::logins::Begun;
 use crate::node::UnderWay;
-use crate::permissions::Access;
+use crate::permissions::{Access, may_impersonate};
+use crate::publisher::Target;
 use crate::wire::{Ask, Call, Settled};
 use crate::worker::COMMAND_DEADLINE;
 use tokio::time::Instant;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Place, UserLimit};
 use warren_model::{Command, QueueRef, Refusal, SessionId, Settlement, Subscription};
 use warren_placement::shard_of;
-use warren_protocol::property_flags;
 use warren_routing::{binding_record, check_not_default, exchange_record, queue_record};
 use warren_session::{Check, Host, Publish, Published, Reply, Request};
 
@@ -219,10 +219,7 @@ impl Host for Client {
     }
 
     fn may_impersonate(&self) -> bool {
-        let table = self.node.metadata().table().read();
-        table
-            .user(&self.user)
-            .is_some_and(|user| user.tags.iter().any(|tag| tag == "impersonator"))
+        may_impersonate(&self.node.metadata().table().read(), &self.user)
     }
 
     #[inline]
@@ -237,14 +234,7 @@ impl Host for Client {
         if self.node.alarm() {
             return Published::Hold;
         }
-        if property_flags(publish.properties).is_ok_and(|f| f.has_headers()) {
-            return self.publish_with_headers(publish);
-        }
-        match self.way(publish, &[]) {
-            Ok(hops) if hops.is_empty() => Published::Unroutable,
-            Ok(hops) => Published::Routed(self.enqueue(publish, publish.properties, &hops)),
-            Err(refusal) => Published::Refused(refusal),
-        }
+        self.pass_on(publish)
     }
 
     fn request(&mut self, channel: u16, id: u64, request: Request) {
@@ -386,14 +376,14 @@ impl Host for Client {
             return;
         };
         let queue = attachment.queue.id;
-        let index = self.outgoing(target);
         let position = position & ((1 << ATTACHMENT_SHIFT) - 1);
-        self.outgoing[index].settled.push(Settled {
+        let settled = Settled {
             queue,
             consumer,
             position,
             settlement,
-        });
+        };
+        self.publisher.settle(target, settled);
     }
 
     fn credit(&mut self, consumer: u32, bytes: u32) {

@@ -1,12 +1,10 @@
-//! The node's side of one session: routes its publishes, batches what goes to queue owners, and keeps track of what is under way.
+//! The node's side of one AMQP session: its requests, its consumers and its [`Publisher`].
 //!
-//! Flow: the session calls [`Host`] while it digests input; everything for owners is gathered and sent by [`Client::flush`] at the end of the turn, or
-//! before a request, so that one owner sees one session's publishes, settlements and requests in their order.
-//! Batches for shards are kept until their outcome is known, and sent again, in order, to the shard's next leader: which knows by their numbers what is in
-//! its log already. Consumers of replicated queues are attached to the next leader with what they hold.
-//! Invariant: each publish with a sequence gets exactly as many outcomes as it has hops, whether its owner answers, refuses or is lost.
+//! Flow: the session calls [`Host`] while it digests input. Publishes and settlements are gathered,
+//! and sent by [`Client::flush`] at the end of the turn or before a request, so that an owner sees
+//! all of them in their order. Consumers of replicated queues are attached to each next leader with
+//! what they hold.
 
-mod copies;
 mod host;
 mod publish;
 mod requests;
@@ -18,14 +16,13 @@ use crate::limits::Used;
 use crate::node::{Node, UnderWay};
 use crate::owners::Address;
 use crate::permissions::Permissions;
+use crate::publisher::Publisher;
 use crate::registry::ConsumerInfo;
-use crate::routes::RouteCache;
-use crate::traffic::Passing;
-use crate::wire::{Ask, Call, ConsumerCall, Deliveries, Item, Settled, ShardBatch, ToOwner};
+use crate::wire::{Ask, Call, ConsumerCall, Deliveries, ToOwner};
 use bytes::Bytes;
 use hashbrown::HashMap;
 pub(crate) use requests::changed;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,43 +31,12 @@ use tokio::time::Instant;
 use warren_model::command::Place;
 use warren_model::message::Message;
 use warren_model::{ConsumerId, NodeId, QueueRef, SessionId, Settlement, ShardId, Subscription};
-use warren_routing::Route;
 use warren_session::{Delivered, Host as _, Phase, Session};
 
-/// A batch is sent before the end of the turn when it is this large.
-const BATCH_BYTES: usize = 256 * 1024;
-/// A session is not read from while so much of what it published has no outcome yet.
-pub(crate) const IN_FLIGHT_MAX: usize = 1024 * 1024;
 /// Between tries to find a queue's owner after it was lost or has moved.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Positions are 48 bits; above them is the number of the consumer's attachment, so that settlements of an earlier one are known.
 const ATTACHMENT_SHIFT: u32 = 48;
-
-/// A publish to a replicated queue, or its settlement, may be under way for so long before the client is told that nobody knows what became of it.
-const OUTCOME_DEADLINE: Duration = Duration::from_secs(15);
-
-/// Where a batch goes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Target {
-    /// To a lane, for queues that are not replicated.
-    Lane(Address),
-    /// To whoever leads the shard.
-    Shard(ShardId),
-}
-
-/// Which items of a batch are publishes to be confirmed: item, channel, sequence.
-type Confirms = Vec<(u32, u16, u64)>;
-
-/// What goes to one lane or shard.
-struct Outgoing {
-    target: Target,
-    block: Vec<u8>,
-    items: Vec<Item>,
-    /// Which items are publishes to be confirmed: item, channel, sequence.
-    confirms: Confirms,
-    settled: Vec<Settled>,
-    takes: Vec<Take>,
-}
 
 /// A message that a client without acknowledgements got from a replicated queue, while it is being settled. The client is given it when that is in the log: then it is gone wherever
 /// one looks, and no change of leader can lose or double it.
@@ -83,32 +49,6 @@ struct Take {
     position: u64,
     redelivered: bool,
     remaining: u64,
-    /// It could not be settled: no leader was there.
-    refused: bool,
-}
-
-/// A batch for a lane without an outcome yet.
-struct InFlight {
-    node: NodeId,
-    bytes: usize,
-    confirms: Confirms,
-}
-
-/// A batch for a shard without an outcome yet.
-struct ShardInFlight {
-    batch: ShardBatch,
-    confirms: Confirms,
-    takes: Vec<Take>,
-    since: Instant,
-    /// It was sent to a leader, so nobody but the log knows whether it counts.
-    sent: bool,
-}
-
-/// Batches of one shard, numbered without gaps.
-#[derive(Default)]
-struct ToShard {
-    last: u64,
-    in_flight: BTreeMap<u64, ShardInFlight>,
 }
 
 /// A consumer, or what a channel got from a queue, as its owner knows it.
@@ -196,18 +136,9 @@ pub(crate) struct Client {
     /// Whether this node may route now; asked anew each turn.
     routable: bool,
     unroutable_since: Option<Instant>,
-    cache: RouteCache,
-    passing: Passing,
-    route: Route,
-    outgoing: Vec<Outgoing>,
-    in_flight: BTreeMap<u64, InFlight>,
-    to_shards: BTreeMap<ShardId, ToShard>,
-    in_flight_bytes: usize,
-    last_batch: u64,
-    /// Outcomes that came about while the session was busy: channel, sequence, ok.
-    outcomes: Vec<(u16, u64, bool)>,
-    /// Takes that have come to their end while the session was busy.
-    taken: Vec<Take>,
+    publisher: Publisher,
+    /// By the id of their request.
+    takes: BTreeMap<u64, Take>,
     attachments: HashMap<u32, Attachment>,
     asked: BTreeMap<u64, Asked>,
     /// Of them, those that are sent to an owner only once this batch has an outcome: it has
@@ -221,8 +152,6 @@ pub(crate) struct Client {
     exclusive: bool,
     /// Proposals that are under way.
     proposals: Arc<UnderWay>,
-    /// Lanes that know of this session.
-    known_to: BTreeSet<Address>,
     /// While the client does not read: credit that its consumers have due.
     withheld: Option<BTreeMap<u32, u32>>,
 }
@@ -235,6 +164,7 @@ impl Client {
         inbox: mpsc::UnboundedSender<Inbox>,
     ) -> Self {
         Self {
+            publisher: Publisher::new(node.clone(), id),
             node,
             id,
             peer,
@@ -245,16 +175,7 @@ impl Client {
             used: None,
             routable: false,
             unroutable_since: None,
-            cache: RouteCache::default(),
-            passing: Passing::default(),
-            route: Route::default(),
-            outgoing: Vec::new(),
-            in_flight: BTreeMap::new(),
-            to_shards: BTreeMap::new(),
-            in_flight_bytes: 0,
-            last_batch: 0,
-            outcomes: Vec::new(),
-            taken: Vec::new(),
+            takes: BTreeMap::new(),
             attachments: HashMap::new(),
             asked: BTreeMap::new(),
             behind: BTreeMap::new(),
@@ -263,7 +184,6 @@ impl Client {
             last_own_request: OWN_REQUEST,
             exclusive: false,
             proposals: Arc::default(),
-            known_to: BTreeSet::new(),
             withheld: None,
         }
     }
@@ -282,8 +202,8 @@ impl Client {
         self.id.number
     }
 
-    pub(crate) fn in_flight_bytes(&self) -> usize {
-        self.in_flight_bytes
+    pub(crate) fn publisher(&mut self) -> &mut Publisher {
+        &mut self.publisher
     }
 
     /// Called at the start of each turn.
@@ -314,13 +234,6 @@ impl Client {
         };
         if changed {
             self.node.usage_changed();
-        }
-    }
-
-    /// Tells the node what was published to exchanges since the last time.
-    pub(crate) fn count_traffic(&mut self, at: Instant) {
-        if !self.passing.flush(at) {
-            self.cache = RouteCache::default();
         }
     }
 
@@ -461,11 +374,7 @@ impl Client {
         if self.count_out() {
             self.node.usage_changed();
         }
-        for &address in &self.known_to {
-            let _ = self
-                .node
-                .send_to_lane(address, ToOwner::SessionGone(self.id));
-        }
+        self.publisher.leave();
         if self.exclusive {
             self.node
                 .clone()

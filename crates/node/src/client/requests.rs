@@ -1,8 +1,8 @@
 //! Requests of a session that queue owners answer, and what becomes of them when an owner is lost or changes.
 
-use super::{ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, RETRY_PAUSE, Take, Target, Then};
+use super::{ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, RETRY_PAUSE, Take, Then};
 use crate::connection::Inbox;
-use crate::wire::{Answer, Ask, Item, Question, Settled, ToOwner, ToSession};
+use crate::wire::{Answer, Ask, Question, Settled, ToOwner, ToSession};
 use crate::worker::COMMAND_DEADLINE;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -29,7 +29,7 @@ impl Client {
             return;
         }
         let mut open = BTreeMap::new();
-        for &address in &self.known_to {
+        for &address in self.publisher.known_to() {
             if channel == 0 {
                 let _ = self
                     .node
@@ -161,7 +161,6 @@ impl Client {
                         position: item.position | count,
                         redelivered: item.redelivered,
                         remaining,
-                        refused: false,
                     };
                     return self.take(item.consumer, take);
                 }
@@ -202,22 +201,20 @@ impl Client {
         let (Some(shard), queue) = (attachment.shard(), attachment.queue.id) else {
             return;
         };
-        let index = self.outgoing(Target::Shard(shard));
-        let out = &mut self.outgoing[index];
-        out.settled.push(Settled {
+        let settled = Settled {
             queue,
             consumer,
             position: take.position & ((1 << ATTACHMENT_SHIFT) - 1),
             settlement: Settlement::Got,
-        });
-        out.takes.push(take);
-        self.flush_one(index);
+        };
+        self.publisher.settle_with_receipt(shard, settled, take.id);
+        self.takes.insert(take.id, take);
     }
 
     /// Gives a client what it got, now that it is settled.
-    pub(super) fn give(&mut self, session: &mut Session, take: &Take) {
+    pub(super) fn give(&mut self, session: &mut Session, take: &Take, is_settled: bool) {
         let (channel, id) = (take.channel, take.id);
-        if take.refused {
+        if !is_settled {
             let reply = Reply::Refused(Refusal::not_found(DOWN));
             return session.reply(channel, id, reply, self);
         }
@@ -299,19 +296,16 @@ impl Client {
             | Ask::Cancel { .. }
             | Ask::Fence => return None,
         }
-        let mut under_way = self.to_shards.get(&shard)?.in_flight.iter().rev();
-        let is_for_it = |item: &Item| item.queue == asked.queue.id;
-        let last = under_way.find(|(_, sent)| sent.batch.items.iter().any(is_for_it));
-        last.map(|(number, _)| (shard, *number))
+        let number = self.publisher.last_batch_for(shard, asked.queue.id)?;
+        Some((shard, number))
     }
 
     /// Asks what has waited for publishes that have an outcome by now.
     pub(super) fn ask_what_waited(&mut self) {
-        let (to_shards, asked) = (&self.to_shards, &self.asked);
+        let (publisher, asked) = (&self.publisher, &self.asked);
         let waits = |id: &u64, (shard, number): &(ShardId, u64)| {
-            let to = to_shards.get(shard);
             // What was not answered in time is refused by now.
-            asked.contains_key(id) && to.is_some_and(|to| to.in_flight.contains_key(number))
+            asked.contains_key(id) && publisher.is_in_flight(*shard, *number)
         };
         let over = self.behind.extract_if(.., |id, batch| !waits(id, batch));
         for id in over.map(|(id, _)| id).collect::<Vec<_>>() {
@@ -358,7 +352,7 @@ impl Client {
                 attachment.term = leader.term;
             }
         }
-        self.known_to.insert(address);
+        self.publisher.make_known_to(address);
         let question = Question {
             session: self.id,
             id,
@@ -491,15 +485,7 @@ impl Client {
 
     /// The link to a node broke, or the node is gone: nothing that is under way there will be answered.
     pub(crate) fn node_lost(&mut self, session: &mut Session, node: NodeId) {
-        let lost: Vec<u64> = self
-            .in_flight
-            .iter()
-            .filter(|(_, b)| b.node == node)
-            .map(|(n, _)| *n)
-            .collect();
-        for number in lost {
-            self.batch_failed(number);
-        }
+        self.publisher.node_lost(node);
         let unanswered: Vec<u64> = self
             .asked
             .iter()
@@ -520,17 +506,9 @@ impl Client {
 
     /// A shard has a leader, a new one or over a new link: it is sent what has no outcome yet, and consumers are attached there with what they hold.
     pub(crate) fn leader_announced(&mut self, session: &mut Session, shard: ShardId, term: u64) {
-        if self
-            .node
-            .leaders()
-            .get(shard)
-            .is_none_or(|l| l.term != term)
-        {
-            // Another one has announced itself since.
+        if !self.publisher.leader_announced(shard, term) {
             return;
         }
-        self.flush();
-        self.send_batches_again(shard);
         let of_shard = |a: &Attachment| a.shard() == Some(shard);
         let asked_for: Vec<u64> = self
             .asked

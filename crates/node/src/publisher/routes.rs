@@ -16,19 +16,19 @@ const COPIES_MAX: usize = 512;
 
 /// What decides where a publish goes, unless its route depends on more of the message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Sought<'a> {
-    pub(crate) exchange: &'a [u8],
-    pub(crate) key: &'a [u8],
+pub(super) struct Sought<'a> {
+    pub(super) exchange: &'a [u8],
+    pub(super) key: &'a [u8],
     /// Further routing keys, each behind its length in one byte.
-    pub(crate) copies: &'a [u8],
+    pub(super) copies: &'a [u8],
 }
 
 /// One queue of a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Hop {
-    pub(crate) queue: QueueId,
+pub(super) struct Hop {
+    pub(super) queue: QueueId,
     /// Index of the session's outgoing batch for the queue's owner; `None` while no owner is up.
-    pub(crate) outgoing: Option<u16>,
+    pub(super) outgoing: Option<u16>,
 }
 
 #[derive(Debug)]
@@ -43,12 +43,12 @@ struct Remembered {
 
 /// Where a publish goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Known<'a> {
-    pub(crate) hops: &'a [Hop],
+pub(super) struct Known<'a> {
+    pub(super) hops: &'a [Hop],
     /// Queues that are left out because the publisher may not write to them.
-    pub(crate) denied: u32,
+    pub(super) denied: u32,
     /// What the exchange is counted by.
-    pub(crate) number: u32,
+    pub(super) number: u32,
 }
 
 impl Remembered {
@@ -71,7 +71,7 @@ impl Remembered {
 
 /// Routes by exchange and routing keys.
 #[derive(Debug, Default)]
-pub(crate) struct RouteCache {
+pub(super) struct RouteCache {
     version: u64,
     routes: Vec<Remembered>,
     index: HashTable<u32>,
@@ -82,7 +82,7 @@ pub(crate) struct RouteCache {
 impl RouteCache {
     /// What is remembered for a publish, if the table is still the one that it was found in.
     #[inline]
-    pub(crate) fn find(&mut self, version: u64, sought: Sought<'_>) -> Option<Known<'_>> {
+    pub(super) fn find(&mut self, version: u64, sought: Sought<'_>) -> Option<Known<'_>> {
         if self.version != version {
             self.forget(version);
             return None;
@@ -99,7 +99,7 @@ impl RouteCache {
         Some(self.routes[self.last].known())
     }
 
-    pub(crate) fn remember(&mut self, version: u64, sought: Sought<'_>, known: Known<'_>) {
+    pub(super) fn remember(&mut self, version: u64, sought: Sought<'_>, known: Known<'_>) {
         if sought.copies.len() > COPIES_MAX {
             return;
         }

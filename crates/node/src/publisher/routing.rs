@@ -1,0 +1,201 @@
+//! The way of a user's message to its queues: permissions, routes, `CC` and `BCC`.
+//!
+//! Cost: a route and the permissions along it are looked up once for each version of the table.
+
+use super::routes::{Hop, Known, RouteCache, Sought};
+use super::{Draft, Hops, Publisher, Tag, Target, copies};
+use crate::audit::{self, Who};
+use crate::owners::{Address, Owners, lane_of};
+use crate::permissions::{Access, Permissions};
+use smallvec::SmallVec;
+use tokio::time::Instant;
+use warren_model::command::Place;
+use warren_model::{QueueId, Refusal};
+use warren_protocol::{Properties, SYNTAX_ERROR, TableBuilder, property_flags};
+use warren_routing::Table;
+
+/// The user who publishes. A publisher has the same one all its life, since the routes that it
+/// remembers were found with that user's permissions.
+pub(crate) struct Author<'a> {
+    pub(crate) user: &'a str,
+    pub(crate) vhost: &'a str,
+    pub(crate) permissions: &'a Permissions,
+    /// For the audit log.
+    pub(crate) who: &'a dyn Fn() -> Who,
+}
+
+impl Publisher {
+    /// Routes a message and puts it into its batches. Returns how many outcomes will come if it has
+    /// a tag: 0 if it has no route. The caller sees to it that the node may route.
+    #[inline]
+    pub(crate) fn publish(
+        &mut self,
+        author: &Author<'_>,
+        draft: &Draft<'_>,
+        tag: Option<Tag>,
+    ) -> Result<u32, Refusal> {
+        if property_flags(draft.properties).is_ok_and(|f| f.has_headers()) {
+            return self.publish_with_headers(author, draft, tag);
+        }
+        let hops = self.way(author, draft, &[])?;
+        Ok(self.enqueue(draft, &hops, tag))
+    }
+
+    /// `CC` and `BCC` add keys, and `BCC` is taken out.
+    fn publish_with_headers(
+        &mut self,
+        author: &Author<'_>,
+        draft: &Draft<'_>,
+        tag: Option<Tag>,
+    ) -> Result<u32, Refusal> {
+        let properties = Properties::parse(draft.properties)
+            .map_err(|_| Refusal::new(SYNTAX_ERROR, "malformed properties"))?;
+        let copies = copies::of(properties.headers.unwrap_or_default())?;
+        let hops = self.way(author, draft, &copies)?;
+        let rewritten = without_bcc(&properties);
+        let properties = rewritten.as_deref().unwrap_or(draft.properties);
+        Ok(self.enqueue(
+            &Draft {
+                properties,
+                ..*draft
+            },
+            &hops,
+            tag,
+        ))
+    }
+
+    /// Tells the node what was published to exchanges since the last time.
+    pub(crate) fn count_traffic(&mut self, at: Instant) {
+        if !self.passing.flush(at) {
+            self.cache = RouteCache::default();
+        }
+    }
+
+    /// The way of a message, if its author may use all of its keys: remembered, or found in the
+    /// routing table.
+    #[inline]
+    fn way(
+        &mut self,
+        author: &Author<'_>,
+        draft: &Draft<'_>,
+        copies: &[u8],
+    ) -> Result<Hops, Refusal> {
+        let sought = Sought {
+            exchange: draft.exchange,
+            key: draft.routing_key,
+            copies,
+        };
+        let version = self.node.metadata().table().version();
+        let Some(known) = self.cache.find(version, sought) else {
+            return self.find_route(author, draft, sought);
+        };
+        let hops = known.hops.into();
+        self.node.denials().count(known.denied);
+        self.passing.count(known.number, known.hops.len());
+        Ok(hops)
+    }
+
+    fn find_route(
+        &mut self,
+        author: &Author<'_>,
+        draft: &Draft<'_>,
+        sought: Sought<'_>,
+    ) -> Result<Hops, Refusal> {
+        let keys: SmallVec<[&[u8]; 4]> = std::iter::once(sought.key)
+            .chain(copies::keys(sought.copies))
+            .collect();
+        let (node, vhost) = (self.node.clone(), author.vhost);
+        let table = node.metadata().table().read();
+        let exchange = String::from_utf8_lossy(draft.exchange);
+        let permissions = author.permissions;
+        if let Err(refusal) =
+            permissions.check_publish(&table, author.user, vhost, &exchange, &keys)
+        {
+            let who = (author.who)();
+            audit::change_refused(&who, "exchange.publish", vhost, &exchange, &refusal.text);
+            return Err(refusal);
+        }
+        let ask = warren_routing::Publish {
+            vhost,
+            exchange: draft.exchange,
+            routing_keys: &keys,
+            properties: draft.properties,
+        };
+        table
+            .route(&ask, &mut self.route)
+            .map_err(|e| e.refusal())?;
+        let number = self.passing.number(node.traffic(), vhost, draft.exchange);
+        let owners = node.owners(&table);
+        let mut hops = Hops::with_capacity(self.route.queues.len());
+        let checks = node.settings().queue_write_checks;
+        let mut denied = 0;
+        for i in 0..self.route.queues.len() {
+            let queue = self.route.queues[i];
+            if checks && self.is_denied(author, &table, queue.id, &exchange) {
+                denied += 1;
+            } else {
+                hops.push(self.hop(&owners, queue.id, queue.place));
+            }
+        }
+        if self.route.cacheable {
+            let known = Known {
+                hops: &hops,
+                denied,
+                number,
+            };
+            self.cache.remember(table.index(), sought, known);
+        }
+        node.denials().count(denied);
+        self.passing.count(number, hops.len());
+        Ok(hops)
+    }
+
+    pub(super) fn hop(&mut self, owners: &Owners, queue: QueueId, place: Place) -> Hop {
+        let target = match place {
+            Place::Shard(shard) => Some(Target::Shard(shard)),
+            Place::Node(node, incarnation) => {
+                let (owner, lane) = (owners.of_incarnation(node, incarnation), lane_of(queue));
+                owner.map(|node| Target::Lane(Address { node, lane }))
+            }
+        };
+        let outgoing = target.map(|target| self.outgoing(target) as u16);
+        Hop { queue, outgoing }
+    }
+
+    /// Whether the author may not write to a queue that a message was routed to.
+    fn is_denied(
+        &self,
+        author: &Author<'_>,
+        table: &Table,
+        queue: QueueId,
+        exchange: &str,
+    ) -> bool {
+        let Some(view) = table.queue_by_id(queue) else {
+            return false;
+        };
+        let (user, vhost, name) = (author.user, author.vhost, view.name);
+        let is_allowed = author
+            .permissions
+            .allow(table, user, vhost, Access::Write, name);
+        if !is_allowed {
+            self.node.denials().tell(author.who, vhost, exchange, name);
+        }
+        !is_allowed
+    }
+}
+
+/// The property list without the header `BCC`, if it has that.
+fn without_bcc(properties: &Properties<'_>) -> Option<Vec<u8>> {
+    let headers = properties.headers.filter(|h| h.get("BCC").is_some())?;
+    let mut kept = TableBuilder::default();
+    for (name, value) in headers.iter().filter(|(name, _)| name.as_bytes() != b"BCC") {
+        kept.put_value(name.as_bytes(), &value);
+    }
+    let (headers, mut rewritten) = (Some(kept.as_table()), Vec::new());
+    Properties {
+        headers,
+        ..*properties
+    }
+    .encode(&mut rewritten);
+    Some(rewritten)
+}

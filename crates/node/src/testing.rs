@@ -1,0 +1,236 @@
+//! A node in this process and a client of it, for tests.
+
+use crate::config::{Config, Files, Settings};
+use crate::node::Node;
+use bytes::{Buf, BytesMut};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    PKCS_ED25519,
+};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::time::{Instant, timeout};
+use warren_protocol::{
+    BasicConsume, BasicGet, BasicPublish, CLASS_BASIC, ConnectionOpen, ConnectionStartOk,
+    ConnectionTuneOk, FrameKind, Method, PROTOCOL_HEADER, QueueDeclare, RawFrame, ShortStr, Table,
+    parse_frame, write_content,
+};
+use warren_storage::memory::Disk;
+use warren_transport::{PeerAddress, SERVER_NAME, Tls, TokioNetwork};
+
+pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+
+fn tls() -> Tls {
+    let key = || KeyPair::generate_for(&PKCS_ED25519).unwrap();
+    let mut authority = CertificateParams::default();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let authority = CertifiedIssuer::self_signed(authority, key()).unwrap();
+    let names = vec![SERVER_NAME.to_owned(), "n".to_owned()];
+    let mut parameters = CertificateParams::new(names).unwrap();
+    parameters.extended_key_usages = vec![
+        ExtendedKeyUsagePurpose::ServerAuth,
+        ExtendedKeyUsagePurpose::ClientAuth,
+    ];
+    let own = key();
+    let certificate = parameters.signed_by(&own, &authority).unwrap().pem();
+    let own = own.serialize_pem();
+    Tls::from_pem(
+        certificate.as_bytes(),
+        own.as_bytes(),
+        authority.pem().as_bytes(),
+    )
+    .unwrap()
+}
+
+/// A node that is alone in its cluster, leads its shard and knows guest.
+pub(crate) async fn start() -> Arc<Node> {
+    let address = "127.0.0.1:1".to_owned();
+    let config = Config {
+        name: "n".into(),
+        cluster_name: "test".into(),
+        bind: "127.0.0.1:0".parse().unwrap(),
+        address: address.clone(),
+        amqp: String::new(),
+        http: String::new(),
+        listeners: Vec::new(),
+        files: Files::default(),
+        peers: vec![PeerAddress {
+            name: "n".into(),
+            address,
+        }],
+        rejoins: false,
+        shards: 1,
+        tls: tls(),
+        seed: None,
+        settings: Settings::default(),
+        free_disk: None,
+        knows: warren_model::Level::NEWEST,
+        first_user: Some(("guest".into(), "guest".into())),
+    };
+    let node = Node::start(
+        config,
+        Arc::new(Disk::new().open()),
+        Arc::new(TokioNetwork::default()),
+        tokio::runtime::Handle::current(),
+    )
+    .await
+    .unwrap();
+    let is_ready = || {
+        let table = node.metadata().table().read();
+        !node.leaders().of(node.id()).is_empty() && table.permission("guest", "/").is_some()
+    };
+    let until = Instant::now() + DEADLINE;
+    while !is_ready() {
+        assert!(Instant::now() < until, "the node is ready");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    node
+}
+
+/// A client on channel 1.
+pub(crate) struct Amqp {
+    stream: DuplexStream,
+    incoming: BytesMut,
+}
+
+impl Amqp {
+    pub(crate) async fn open(node: &Arc<Node>) -> Self {
+        let (stream, far) = tokio::io::duplex(1 << 16);
+        tokio::spawn(node.clone().serve(far, "127.0.0.1:5".parse().unwrap()));
+        let mut amqp = Self {
+            stream,
+            incoming: BytesMut::new(),
+        };
+        amqp.write(&PROTOCOL_HEADER).await;
+        amqp.wait_for("connection.start").await;
+        let start_ok = ConnectionStartOk {
+            client_properties: Table::EMPTY,
+            mechanism: "PLAIN".into(),
+            response: b"\0guest\0guest",
+            locale: "en_US".into(),
+        };
+        amqp.send(0, start_ok).await;
+        amqp.wait_for("connection.tune").await;
+        let tune_ok = ConnectionTuneOk {
+            channel_max: 1,
+            frame_max: 1 << 17,
+            heartbeat: 0,
+        };
+        amqp.send(0, tune_ok).await;
+        let open = ConnectionOpen {
+            virtual_host: "/".into(),
+        };
+        amqp.send(0, open).await;
+        amqp.wait_for("connection.open-ok").await;
+        amqp.send(1, Method::ChannelOpen).await;
+        amqp.wait_for("channel.open-ok").await;
+        amqp
+    }
+
+    pub(crate) async fn write(&mut self, bytes: &[u8]) {
+        let written = timeout(DEADLINE, self.stream.write_all(bytes)).await;
+        written.expect("the node reads").unwrap();
+    }
+
+    pub(crate) async fn send<'a>(&mut self, channel: u16, method: impl Into<Method<'a>>) {
+        let mut bytes = Vec::new();
+        method.into().write(channel, &mut bytes);
+        self.write(&bytes).await;
+    }
+
+    pub(crate) async fn declare(&mut self, queue: &str) {
+        let declare = QueueDeclare {
+            queue: ShortStr::truncated(queue),
+            durable: true,
+            ..QueueDeclare::default()
+        };
+        self.send(1, declare).await;
+        self.wait_for("queue.declare-ok").await;
+    }
+
+    /// Publishes so many messages of 10 kB, each of which begins with its number.
+    pub(crate) async fn publish(&mut self, queue: &str, count: u32) {
+        let publish = BasicPublish {
+            routing_key: ShortStr::truncated(queue),
+            ..BasicPublish::default()
+        };
+        for n in 0..count {
+            let (mut bytes, mut body) = (Vec::new(), n.to_be_bytes().to_vec());
+            body.resize(10_000, 0);
+            Method::from(publish).write(1, &mut bytes);
+            write_content(&mut bytes, 1, 1 << 17, CLASS_BASIC, &[0, 0], &body);
+            self.write(&bytes).await;
+        }
+    }
+
+    pub(crate) async fn consume(&mut self, queue: &str) {
+        let consume = BasicConsume {
+            queue: ShortStr::truncated(queue),
+            ..BasicConsume::default()
+        };
+        self.send(1, consume).await;
+    }
+
+    /// Reads up to this method.
+    pub(crate) async fn wait_for(&mut self, name: &str) {
+        while self.next_method().await != name {}
+    }
+
+    pub(crate) async fn next_method(&mut self) -> &'static str {
+        loop {
+            let found = self.frame(method_name).await;
+            if let Some(name) = found.expect("an open connection") {
+                return name;
+            }
+        }
+    }
+
+    /// Whether the queue had a message.
+    pub(crate) async fn get(&mut self, queue: &str) -> bool {
+        let get = BasicGet {
+            queue: ShortStr::truncated(queue),
+            no_ack: true,
+        };
+        self.send(1, get).await;
+        match self.next_method().await {
+            "basic.get-ok" => true,
+            "basic.get-empty" => false,
+            other => panic!("{other}"),
+        }
+    }
+
+    /// What is made of the next frame; none if the node closes the connection.
+    pub(crate) async fn frame<T>(&mut self, read: impl Fn(&RawFrame<'_>) -> T) -> Option<T> {
+        loop {
+            if let Some(frame) = parse_frame(&self.incoming, 0).unwrap() {
+                let (length, found) = (frame.wire_len(), read(&frame));
+                self.incoming.advance(length);
+                return Some(found);
+            }
+            let more = timeout(DEADLINE, self.stream.read_buf(&mut self.incoming)).await;
+            if more.expect("the node writes").unwrap() == 0 {
+                return None;
+            }
+        }
+    }
+
+    /// Numbers of the next messages that are delivered.
+    pub(crate) async fn delivered(&mut self, count: usize) -> Vec<u32> {
+        let number = |frame: &RawFrame<'_>| {
+            let first = frame.payload.first_chunk().copied();
+            first.filter(|_| frame.kind == FrameKind::Body)
+        };
+        let mut numbers = Vec::new();
+        while numbers.len() < count {
+            let found = self.frame(number).await.expect("an open connection");
+            numbers.extend(found.map(u32::from_be_bytes));
+        }
+        numbers
+    }
+}
+
+pub(crate) fn method_name(frame: &RawFrame<'_>) -> Option<&'static str> {
+    let method = (frame.kind == FrameKind::Method).then(|| Method::decode(frame.payload).unwrap());
+    method.map(|method| method.name())
+}
