@@ -87,20 +87,15 @@ def test_confirm_numbers_start_at_one(nodes):
     assert ch.confirms([ch.publish("", "q1")]) == {2: "ack"}
 
 
-def test_confirms_and_transactions_exclude_each_other(nodes, target):
-    """tx.select on a channel in confirm mode is 406."""
-    target.skip_on("warren", "transactions come in a later release; until then tx.select is 540 (see below)")
+def test_confirms_and_transactions_exclude_each_other(nodes):
+    """tx.select on a channel in confirm mode is 406, and so is the reverse."""
     ch = nodes.channel(2, confirm=True)
     ch.send("tx.select")
     ch.expect_close(406, "tx.select")
-
-
-def test_transactions_are_refused_until_they_exist(nodes, target):
-    """tx.select is an honest 540, not a transaction that guarantees nothing."""
-    target.skip_on("rabbitmq", "it has transactions")
-    connection = nodes.connect(2)
-    connection.channel().send("tx.select")
-    connection.expect_close(540, method="tx.select")
+    ch = nodes.channel(2)
+    ch.call("tx.select")
+    ch.send("confirm.select")
+    ch.expect_close(406, "confirm.select")
 
 
 def close_behind_a_bad_publish(nodes):

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 1 | what every release knows |
 //! | 2 | [`Command::Import`] and [`Command::RaiseLevel`]; a node asks whether the cluster has gone on without a break before it comes up |
-//! | 3 | two nodes that both know it tell each other which editions of their data there are; the patterns of policies may look around; a policy passes over queues whose type lacks one of its keys |
+//! | 3 | two nodes that both know it tell each other which editions of their data there are; the patterns of policies may look around; a policy passes over queues whose type lacks one of its keys; direct replies |
 //!
 //! Whoever adds a command or a request gives it the next level, in the release that brings it. A form that is there never changes:
 //! `golden` tests hold it to its bytes.
@@ -28,6 +28,8 @@ impl Level {
     pub const IMPORTS: Level = Level(2);
     /// From here on a node asks before it comes up.
     pub const CONTINUITY: Level = Level(2);
+    /// From here on nodes send each other direct replies.
+    pub const DIRECT_REPLIES: Level = Level(3);
     /// From here on a node knows what the edition of a node's data is.
     pub const EDITIONS: Level = Level(3);
     /// From here on the patterns of policies may look around.

@@ -23,6 +23,7 @@ use crate::meter::{self, MessageStats, Meter, rated};
 use crate::node::Node;
 use crate::parting::part;
 use crate::registry::{ChannelInfo, Detail, Live, Origin};
+use crate::replies;
 use crate::spans;
 use crate::wire::ToSession;
 use bytes::{Buf, BytesMut};
@@ -298,6 +299,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     number: status.number,
                     confirm: status.confirm,
                     unconfirmed: status.unconfirmed,
+                    transactional: status.transactional,
+                    uncommitted: status.uncommitted,
+                    acks_uncommitted: status.acks_uncommitted,
                     unacked: status.unacked,
                     consumers: status.consumers,
                     prefetch: status.prefetch,
@@ -348,7 +352,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             && self.session.unfinished_bytes() > UNFINISHED_KEPT;
         wastes.then(|| {
             format!(
-                "publishes that had not arrived whole were held back for {} s, since this node is low on memory or disk space",
+                "publishes that had not arrived whole or were not committed were held back for {} s, since this node is low on memory or disk space",
                 UNFINISHED_DEADLINE.as_secs()
             )
         })
@@ -462,6 +466,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             Inbox::Owner(ToSession::Cancelled { consumer }) => client.cancelled(session, consumer),
             Inbox::Reply { channel, id, reply } => session.reply(channel, id, reply, client),
+            Inbox::DirectReply(reply) => {
+                let (before, head) = (session.out().len(), &reply.head);
+                // Other mail takes replies along, and no credit bounds them as it does deliveries.
+                if (self.output.pending(session.out()) as u64) < replies::WAITING_BYTES_MAX {
+                    session.deliver_reply(
+                        reply.consumer,
+                        &head.address,
+                        &head.properties,
+                        &reply.body,
+                    );
+                }
+                self.output.delivered(session.out().len() - before);
+            }
             Inbox::LoginChecked(verdict) => session.login_checked(verdict, client),
             Inbox::AskAgain(id) => client.ask_again(session, id),
             Inbox::NodeLost(node) => client.node_lost(session, node),

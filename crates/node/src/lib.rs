@@ -37,6 +37,7 @@ mod publisher;
 mod recovery;
 mod registry;
 mod replicas;
+mod replies;
 mod roster;
 pub mod spans;
 mod table_diff;

@@ -28,6 +28,7 @@ use crate::older::Remedy;
 use crate::owners::{Address, CurrentOwners, LANES, Owners, lane_of, lane_of_shard};
 use crate::registry::{Certificate, Origin, Registry};
 use crate::replicas::Keeper;
+use crate::replies::Recipients;
 use crate::roster::Roster;
 use crate::traffic::Traffic;
 use crate::wire::LastLog;
@@ -120,6 +121,7 @@ pub struct Node {
     alarms: Alarms,
     /// Client connections, for operators.
     registry: Registry,
+    recipients: Recipients,
     /// What clients did with messages.
     messages: Mutex<Meter<MessageCounts>>,
     churn: Churn,
@@ -212,6 +214,7 @@ impl Node {
             low_on_memory: AtomicBool::new(false),
             alarms: Alarms::default(),
             registry: Registry::default(),
+            recipients: Recipients::default(),
             messages: Mutex::new(Meter::new(Instant::now())),
             churn: Churn::new(Instant::now()),
             commits: Arc::default(),
@@ -397,6 +400,10 @@ impl Node {
 
     pub(crate) fn registry(&self) -> &Registry {
         &self.registry
+    }
+
+    pub(crate) fn recipients(&self) -> &Recipients {
+        &self.recipients
     }
 
     pub(crate) fn started(&self) -> Instant {

@@ -142,6 +142,12 @@ pub struct ChannelInfo {
     pub confirm: bool,
     /// Publishes without an outcome.
     pub unconfirmed: u64,
+    /// It is in tx mode.
+    pub transactional: bool,
+    /// Publishes that wait for a commit.
+    pub uncommitted: u64,
+    /// Acks, nacks and rejects that wait for a commit, by message.
+    pub acks_uncommitted: u64,
     /// Deliveries without an acknowledgement.
     pub unacked: u64,
     /// Consumers.

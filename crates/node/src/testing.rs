@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout};
+use warren_model::Level;
 use warren_protocol::{
     BasicConsume, BasicGet, BasicPublish, CLASS_BASIC, ConnectionOpen, ConnectionStartOk,
     ConnectionTuneOk, FrameKind, Method, PROTOCOL_HEADER, QueueDeclare, RawFrame, ShortStr, Table,
@@ -45,6 +46,11 @@ fn tls() -> Tls {
 
 /// A node that is alone in its cluster, leads its shard and knows guest.
 pub(crate) async fn start() -> Arc<Node> {
+    start_knowing(Level::NEWEST).await
+}
+
+/// The same, of a release that knows this level.
+pub(crate) async fn start_knowing(knows: Level) -> Arc<Node> {
     let address = "127.0.0.1:1".to_owned();
     let config = Config {
         name: "n".into(),
@@ -65,7 +71,7 @@ pub(crate) async fn start() -> Arc<Node> {
         seed: None,
         settings: Settings::default(),
         free_disk: None,
-        knows: warren_model::Level::NEWEST,
+        knows,
         first_user: Some(("guest".into(), "guest".into())),
     };
     let node = Node::start(
@@ -78,7 +84,9 @@ pub(crate) async fn start() -> Arc<Node> {
     .unwrap();
     let is_ready = || {
         let table = node.metadata().table().read();
-        !node.leaders().of(node.id()).is_empty() && table.permission("guest", "/").is_some()
+        !node.leaders().of(node.id()).is_empty()
+            && table.permission("guest", "/").is_some()
+            && table.level() == knows
     };
     let until = Instant::now() + DEADLINE;
     while !is_ready() {

@@ -3,6 +3,7 @@
 use crate::channel::{Channel, GETTERS_KEPT};
 use crate::connection::Core;
 use crate::consumers::ConsumerEntry;
+use crate::reply_to::{REPLY_TO, is_address};
 use crate::requests::{Class, Waiting};
 use crate::{Fault, Flow, Host, Request};
 use warren_model::{Refusal, Settlement, Subscription};
@@ -70,6 +71,13 @@ impl Channel {
         };
         let tag = tag.into_bytes();
         let name = self.queue_name(m.queue)?;
+        if name == REPLY_TO {
+            return self.consume_replies(core, m, &tag, host);
+        }
+        if is_address(&name) {
+            let text = format!("only creator channel may consume from queue '{name}'");
+            return Err(Refusal::precondition_failed(text).into());
+        }
         host.may_read(&name)?;
         let queue = host.find_queue(&name)?;
         host.check_consumer(&name, m.arguments.as_bytes())?;
@@ -117,6 +125,7 @@ impl Channel {
                 }),
             );
         };
+        self.reply_consumer.take_if(|c| c.number == consumer);
         self.ask(
             core,
             Class::Alone,
@@ -138,6 +147,10 @@ impl Channel {
             return Ok(Flow::Hold);
         }
         let name = self.queue_name(m.queue)?;
+        if is_address(&name) {
+            let text = format!("basic.get not supported by volatile queue '{name}'");
+            return Err(Refusal::new(NOT_IMPLEMENTED, text).into());
+        }
         host.may_read(&name)?;
         let queue = host.find_queue(&name)?;
         let consumer = match self.getters.get(&queue.id.0) {
@@ -192,6 +205,21 @@ impl Channel {
         settlement: Settlement,
         host: &mut impl Host,
     ) -> Result<Flow, Fault> {
+        if self.transaction.is_some() {
+            return self.settle_at_commit(tag, multiple, settlement);
+        }
+        self.settle_now(core, tag, multiple, settlement, host)
+    }
+
+    #[inline]
+    fn settle_now(
+        &mut self,
+        core: &mut Core,
+        tag: u64,
+        multiple: bool,
+        settlement: Settlement,
+        host: &mut impl Host,
+    ) -> Result<Flow, Fault> {
         if multiple {
             // 0 stands for all there are; any other tag must be open itself, as RabbitMQ has it.
             if tag != 0 && !self.unacked.contains(tag) {
@@ -225,7 +253,7 @@ impl Channel {
             ));
         }
         if !self.unacked.is_empty() {
-            self.settle(core, 0, true, Settlement::Requeue, host)?;
+            self.settle_now(core, 0, true, Settlement::Requeue, host)?;
         }
         match reply {
             Some(method) => self.answer(core, false, method),
@@ -234,7 +262,7 @@ impl Channel {
     }
 }
 
-fn unknown_tag(tag: u64) -> Fault {
+pub(crate) fn unknown_tag(tag: u64) -> Fault {
     Refusal::precondition_failed(format!("unknown delivery tag {tag}")).into()
 }
 

@@ -14,13 +14,15 @@ use crate::confirms::Confirms;
 use crate::connection::Core;
 use crate::consumers::SharedLimit;
 use crate::publish::Content;
+use crate::reply_to::ReplyConsumer;
 use crate::requests::Pending;
 use crate::stats::Marked;
+use crate::transaction::Transaction;
 use crate::unacked::UnackedTags;
 use crate::{Fault, Flow, Host, MessageCounts, Request};
 use bytes::BytesMut;
 use std::collections::{BTreeMap, VecDeque};
-use warren_model::Settlement;
+use warren_model::{Refusal, Settlement};
 use warren_protocol::{
     CHANNEL_ERROR, ChannelClose, ChannelFlowOk, FrameKind, Method, NOT_IMPLEMENTED, RawFrame,
     ShortStr, UNEXPECTED_FRAME, method_id,
@@ -56,6 +58,9 @@ pub(crate) struct Channel {
     /// The publish whose content is arriving frame by frame.
     pub(crate) content: Option<Box<Content>>,
     pub(crate) confirms: Option<Confirms>,
+    /// From tx.select on.
+    pub(crate) transaction: Option<Box<Transaction>>,
+    pub(crate) reply_consumer: Option<ReplyConsumer>,
     /// Listed among the channels whose confirms are to be flushed.
     pub(crate) dirty: bool,
     pub(crate) unacked: UnackedTags,
@@ -88,6 +93,8 @@ impl Channel {
             state: State::Open,
             content: None,
             confirms: None,
+            transaction: None,
+            reply_consumer: None,
             dirty: false,
             unacked: UnackedTags::default(),
             last_tag: 0,
@@ -137,18 +144,25 @@ impl Channel {
             Method::BasicPublish(m) => self.begin_publish(&m),
             Method::BasicAck(m) => {
                 let before = self.unacked.len();
-                let flow = self.settle(core, m.delivery_tag, m.multiple, Settlement::Accept, host)?;
+                let flow =
+                    self.settle(core, m.delivery_tag, m.multiple, Settlement::Accept, host)?;
                 let acked = (before - self.unacked.len()) as u64;
                 self.count(core, |counts| counts.ack += acked);
                 Ok(flow)
             }
-            Method::BasicNack(m) => self.settle(core, m.delivery_tag, m.multiple, refuse(m.requeue), host),
-            Method::BasicReject(m) => self.settle(core, m.delivery_tag, false, refuse(m.requeue), host),
+            Method::BasicNack(m) => {
+                self.settle(core, m.delivery_tag, m.multiple, refuse(m.requeue), host)
+            }
+            Method::BasicReject(m) => {
+                self.settle(core, m.delivery_tag, false, refuse(m.requeue), host)
+            }
             Method::BasicQos(m) => self.qos(core, &m, host),
             Method::BasicConsume(m) => self.consume(core, &m, host),
             Method::BasicCancel(m) => self.cancel(core, &m, host),
             Method::BasicGet(m) => self.get(core, &m, host),
-            Method::BasicRecover(m) => self.recover(core, m.requeue, Some(Method::BasicRecoverOk), host),
+            Method::BasicRecover(m) => {
+                self.recover(core, m.requeue, Some(Method::BasicRecoverOk), host)
+            }
             Method::BasicRecoverAsync(m) => self.recover(core, m.requeue, None, host),
             Method::ExchangeDeclare(m) => self.exchange_declare(core, &m, host),
             Method::ExchangeDelete(m) => self.exchange_delete(core, &m, host),
@@ -159,23 +173,41 @@ impl Channel {
             Method::QueueUnbind(m) => self.queue_unbind(core, &m, host),
             Method::QueuePurge(m) => self.queue_purge(core, &m, host),
             Method::QueueDelete(m) => self.queue_delete(core, &m, host),
+            Method::ConfirmSelect(_) if self.transaction.is_some() => {
+                Err(Refusal::precondition_failed("cannot switch from tx to confirm mode").into())
+            }
             Method::ConfirmSelect(m) => {
-                self.confirms.get_or_insert_with(|| Confirms::new(core.last_sequence));
+                self.confirms
+                    .get_or_insert_with(|| Confirms::new(core.last_sequence));
                 self.answer(core, m.no_wait, Method::ConfirmSelectOk)
             }
-            Method::ChannelFlow(m) if m.active => self.answer(core, false, Method::ChannelFlowOk(ChannelFlowOk { active: true })),
-            Method::ChannelFlow(_) => Err(Fault::Connection(NOT_IMPLEMENTED, "NOT_IMPLEMENTED - active=false".into())),
+            Method::ChannelFlow(m) if m.active => self.answer(
+                core,
+                false,
+                Method::ChannelFlowOk(ChannelFlowOk { active: true }),
+            ),
+            Method::ChannelFlow(_) => Err(Fault::Connection(
+                NOT_IMPLEMENTED,
+                "NOT_IMPLEMENTED - active=false".into(),
+            )),
             Method::ChannelFlowOk(_) | Method::BasicCancelOk(_) => Ok(Flow::Done),
-            Method::AccessRequest(_) => self.answer(core, false, Method::AccessRequestOk(warren_protocol::AccessRequestOk { ticket: 1 })),
-            Method::ChannelOpen => Err(Fault::Connection(CHANNEL_ERROR, "CHANNEL_ERROR - second 'channel.open' seen".into())),
+            Method::AccessRequest(_) => self.answer(
+                core,
+                false,
+                Method::AccessRequestOk(warren_protocol::AccessRequestOk { ticket: 1 }),
+            ),
+            Method::ChannelOpen => Err(Fault::Connection(
+                CHANNEL_ERROR,
+                "CHANNEL_ERROR - second 'channel.open' seen".into(),
+            )),
             Method::ChannelClose(_) => {
                 self.flush_confirms(core);
                 self.release_all(core, host, Farewell::CloseOk);
                 Ok(Flow::Done)
             }
-            Method::TxSelect | Method::TxCommit | Method::TxRollback => {
-                Err(Fault::Connection(NOT_IMPLEMENTED, "NOT_IMPLEMENTED - transactions are not supported by this version; use publisher confirms".into()))
-            }
+            Method::TxSelect => self.tx_select(core),
+            Method::TxCommit => self.tx_commit(core, host),
+            Method::TxRollback => self.tx_rollback(core, host),
             Method::ConnectionStart(_)
             | Method::ConnectionStartOk(_)
             | Method::ConnectionSecure(_)
@@ -214,7 +246,10 @@ impl Channel {
             | Method::TxCommitOk
             | Method::TxRollbackOk => Err(Fault::Connection(
                 warren_protocol::COMMAND_INVALID,
-                format!("COMMAND_INVALID - method '{}' is not for a server, or not on this channel", method.name()),
+                format!(
+                    "COMMAND_INVALID - method '{}' is not for a server, or not on this channel",
+                    method.name()
+                ),
             )),
         }
     }
@@ -255,6 +290,9 @@ impl Channel {
         self.pending.clear();
         if let Some(confirms) = self.confirms.take() {
             core.last_sequence = core.last_sequence.max(confirms.next() - 1);
+        }
+        if self.transaction.is_some() {
+            host.roll_back(number);
         }
         let mut held = false;
         core.consumers.retain(|&consumer, entry| {

@@ -113,7 +113,7 @@ pub(crate) struct Core {
     pub(crate) under_way: usize,
     /// What all channels did.
     pub(crate) counts: MessageCounts,
-    /// Bytes of publishes that have begun to arrive, over all channels.
+    /// Bytes of publishes that have begun to arrive or wait for a commit, over all channels.
     pub(crate) unfinished: Arc<AtomicU64>,
     /// Bytes of channels' frames that wait.
     backlog: usize,
@@ -683,11 +683,7 @@ impl Session {
                 }
                 Ok(())
             }
-            (Phase::Running, Method::ConnectionUpdateSecret(_)) => {
-                // Passwords do not expire, so there is nothing to renew.
-                Method::ConnectionUpdateSecretOk.write(0, &mut self.core.out);
-                Ok(())
-            }
+            (Phase::Running, Method::ConnectionUpdateSecret(_)) => self.update_secret(host),
             (Phase::Running, Method::ConnectionBlocked(_) | Method::ConnectionUnblocked) => Ok(()),
             (Phase::Running, _) => {
                 let text = "CHANNEL_ERROR - unexpected method in connection state running";

@@ -222,6 +222,7 @@ fn server_properties(identity: &Identity) -> OwnedTable {
     let mut capabilities = OwnedTable::default();
     for name in [
         "publisher_confirms",
+        "direct_reply_to",
         "exchange_exchange_bindings",
         "basic.nack",
         "consumer_cancel_notify",

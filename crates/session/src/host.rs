@@ -84,6 +84,11 @@ pub enum Request {
     /// Whoever must know that consumers were released knows it, and what their going has led to is done. Answer: [`Reply::Done`]. On channel 0: the
     /// client has closed the connection, and all that belongs to the session alone is to go first.
     Fence,
+    /// tx.commit: the channel's staged publishes go to their queues. Answer: [`Reply::Done`] when
+    /// all have them, or refused.
+    Commit,
+    /// Whether a direct reply-to address lives. Answer: [`Reply::Counts`], or refused.
+    FindReplyAddress(String),
     /// queue.delete. Answer: [`Reply::Counted`] with the messages deleted, or refused.
     Delete {
         /// The queue.
@@ -194,6 +199,15 @@ pub trait Host {
     fn may_impersonate(&self) -> bool;
     /// Takes a publish.
     fn publish(&mut self, publish: &Publish<'_>) -> Published;
+    /// Checks and routes a publish of a transaction, and keeps it for [`Request::Commit`].
+    fn stage(&mut self, publish: &Publish<'_>) -> Published;
+    /// Drops a channel's staged publishes.
+    fn roll_back(&mut self, channel: u16);
+    /// Makes a direct reply-to address, which lives until the consumer is cancelled or released.
+    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal>;
+    /// The consumers whose queues the user may no longer read; 530 if it may no longer use the
+    /// virtual host.
+    fn review_access(&self) -> Result<Vec<u32>, Refusal>;
     /// Starts a request of a channel. `id` comes back with the answer.
     fn request(&mut self, channel: u16, id: u64, request: Request);
     /// A message is settled.

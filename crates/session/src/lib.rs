@@ -20,15 +20,19 @@ mod consumers;
 mod handshake;
 mod host;
 mod publish;
+mod reply_to;
 mod requests;
+mod secret;
 mod stats;
 mod topology;
+mod transaction;
 mod unacked;
 
 pub use connection::{Identity, Limits, Phase, Session};
 pub use consumers::Delivered;
 pub use host::{Check, Got, Host, Publish, Published, Reply, Request};
 pub use publish::{check_properties, check_size};
+pub use reply_to::{REPLY_TO, with_reply_address};
 pub use stats::{ChannelStatus, ConsumerStatus, MessageCounts};
 
 use warren_model::Refusal;

@@ -5,6 +5,7 @@
 
 use crate::channel::{Channel, State, unexpected};
 use crate::connection::Core;
+use crate::reply_to::with_reply_address;
 use crate::{Fault, Flow, Host, Publish, Published};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,14 +49,26 @@ impl Arriving {
     }
 }
 
-/// Bytes of one unfinished publish, as part of those of a whole session; they are no part of it any more when the publish goes.
+/// Bytes of an unfinished publish or of a transaction, which count among those of the whole session
+/// until this is dropped.
 #[derive(Debug, Default)]
-struct Held {
+pub(crate) struct Held {
     of_session: Arc<AtomicU64>,
     bytes: u64,
 }
 
 impl Held {
+    pub(crate) fn of(core: &Core) -> Self {
+        Self {
+            of_session: core.unfinished.clone(),
+            bytes: 0,
+        }
+    }
+
+    pub(crate) fn add(&mut self, bytes: usize) {
+        self.set(self.bytes as usize + bytes);
+    }
+
     fn set(&mut self, bytes: usize) {
         let (before, now) = (self.bytes, bytes as u64);
         self.bytes = now;
@@ -75,9 +88,39 @@ impl Drop for Held {
 pub(crate) struct Whole<'a> {
     exchange: &'a [u8],
     routing_key: &'a [u8],
-    mandatory: bool,
+    pub(crate) mandatory: bool,
     properties: &'a [u8],
     body: &'a [u8],
+}
+
+impl Whole<'_> {
+    pub(crate) fn len(&self) -> usize {
+        self.exchange.len() + self.routing_key.len() + self.properties.len() + self.body.len()
+    }
+
+    /// Writes basic.return with the message.
+    pub(crate) fn give_back(&self, channel: u16, frame_max: u32, out: &mut Vec<u8>) {
+        let method = BasicReturn {
+            reply_code: NO_ROUTE,
+            reply_text: ShortStr::from_static("NO_ROUTE"),
+            exchange: ShortStr::new(self.exchange).unwrap_or_default(),
+            routing_key: ShortStr::new(self.routing_key).unwrap_or_default(),
+        };
+        Method::BasicReturn(method).write(channel, out);
+        write_content(
+            out,
+            channel,
+            frame_max,
+            CLASS_BASIC,
+            self.properties,
+            self.body,
+        );
+    }
+}
+
+/// The end of a connection whose publish can neither be routed nor nacked.
+pub(crate) fn unavailable(why: &str) -> Fault {
+    Refusal::new(warren_protocol::CONNECTION_FORCED, why).into()
 }
 
 /// The publish at the front of `buf`, and its length in bytes, if it starts there, is whole, and its body is in one frame.
@@ -202,10 +245,7 @@ impl Channel {
             properties: header.properties.to_vec(),
             body: Vec::with_capacity(header.body_size.min(64 * 1024) as usize),
             size: header.body_size,
-            held: Held {
-                of_session: core.unfinished.clone(),
-                bytes: 0,
-            },
+            held: Held::of(core),
         };
         arriving.count();
         content.arriving = Some(arriving);
@@ -296,15 +336,19 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<Flow, Fault> {
         check_properties(whole.properties, &core.user, || host.may_impersonate())?;
+        let addressed = with_reply_address(whole.properties, self.reply_address())?;
         let sequence = self.confirms.as_ref().map(|c| c.next());
         let publish = Publish {
             channel: self.number,
             sequence,
             exchange: whole.exchange,
             routing_key: whole.routing_key,
-            properties: whole.properties,
+            properties: addressed.as_deref().unwrap_or(whole.properties),
             body: whole.body,
         };
+        if let Some(transaction) = &mut self.transaction {
+            return transaction.stage(core, whole, &publish, host);
+        }
         match host.publish(&publish) {
             Published::Routed(outcomes) => {
                 self.count(core, |counts| counts.publish += 1);
@@ -316,7 +360,7 @@ impl Channel {
                 self.count(core, |counts| counts.publish += 1);
                 if whole.mandatory {
                     self.count(core, |counts| counts.return_unroutable += 1);
-                    self.give_back(core, whole);
+                    whole.give_back(self.number, core.frame_max, &mut core.out);
                 } else {
                     self.count(core, |counts| counts.drop_unroutable += 1);
                 }
@@ -332,33 +376,10 @@ impl Channel {
                     confirms.push_failed();
                     self.confirm_soon(core);
                 }
-                None => {
-                    return Err(Fault::Connection(
-                        warren_protocol::CONNECTION_FORCED,
-                        format!("CONNECTION_FORCED - {why}"),
-                    ));
-                }
+                None => return Err(unavailable(&why)),
             },
         }
         Ok(Flow::Done)
-    }
-
-    fn give_back(&self, core: &mut Core, whole: &Whole<'_>) {
-        let method = BasicReturn {
-            reply_code: NO_ROUTE,
-            reply_text: ShortStr::from_static("NO_ROUTE"),
-            exchange: ShortStr::new(whole.exchange).unwrap_or_default(),
-            routing_key: ShortStr::new(whole.routing_key).unwrap_or_default(),
-        };
-        Method::BasicReturn(method).write(self.number, &mut core.out);
-        write_content(
-            &mut core.out,
-            self.number,
-            core.frame_max,
-            CLASS_BASIC,
-            whole.properties,
-            whole.body,
-        );
     }
 
     /// Lists the channel for the next flush of confirms.

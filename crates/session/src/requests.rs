@@ -5,6 +5,7 @@
 use crate::basic::short;
 use crate::channel::{Channel, State};
 use crate::connection::Core;
+use crate::publish::Held;
 use crate::{Fault, Flow, Host, Reply, Request};
 use warren_model::command::DeclareQueue;
 use warren_model::{Command, Outcome, QueueRef, Refusal};
@@ -33,6 +34,12 @@ pub(crate) enum Waiting {
     Purged,
     Consumer(u32),
     Cancelled(Vec<u8>, u32),
+    /// The server's cancel of a consumer that may no longer read.
+    Revoked(u32),
+    /// tx.commit-ok. The publishes count as the session's memory until then.
+    Committed {
+        _held: Held,
+    },
     Got(u32, bool),
 }
 
@@ -198,6 +205,10 @@ impl Channel {
         reply: Reply,
         host: &mut impl Host,
     ) -> Result<Option<Box<(Waiting, Request)>>, Fault> {
+        if let Waiting::Committed { .. } = waiting {
+            // The rest of a transaction stays done if a queue has refused its part.
+            self.settle_committed(core, host);
+        }
         if let Reply::Refused(refusal) | Reply::Outcome(Outcome::Refused(refusal)) = reply {
             if let Waiting::Consumer(number) = waiting {
                 core.consumers.remove(&number);
@@ -302,6 +313,13 @@ impl Channel {
                         consumer_tag: short(&tag),
                     }),
                 )?
+            }
+            (Waiting::Revoked(number), Reply::Done) => {
+                self.cancel_by_server(core, number, host);
+                Flow::Done
+            }
+            (Waiting::Committed { .. }, Reply::Done) => {
+                self.answer(core, false, Method::TxCommitOk)?
             }
             (Waiting::Got(..), Reply::Empty) => {
                 self.count(core, |counts| counts.get_empty += 1);

@@ -108,6 +108,12 @@ pub struct ChannelStatus {
     pub confirm: bool,
     /// Publishes that wait for their outcome.
     pub unconfirmed: u64,
+    /// It is in tx mode.
+    pub transactional: bool,
+    /// Publishes that wait for a commit.
+    pub uncommitted: u64,
+    /// Acks, nacks and rejects that wait for a commit, by message.
+    pub acks_uncommitted: u64,
     /// Deliveries that wait for an acknowledgement.
     pub unacked: u64,
     /// Consumers.
@@ -145,7 +151,7 @@ impl Session {
         self.core.counts
     }
 
-    /// Bytes that it keeps of publishes which have not arrived whole.
+    /// Bytes that it keeps of publishes which have not arrived whole, or are not committed.
     pub fn unfinished_bytes(&self) -> u64 {
         self.core.unfinished.load(Ordering::Relaxed)
     }
@@ -163,7 +169,10 @@ impl Session {
             number: channel.number,
             confirm: channel.confirms.is_some(),
             unconfirmed: channel.confirms.as_ref().map_or(0, |c| c.unconfirmed()),
-            unacked: channel.unacked.len() as u64,
+            transactional: channel.transaction.is_some(),
+            uncommitted: channel.transaction.as_ref().map_or(0, |t| t.publishes),
+            acks_uncommitted: channel.unacked.aside_len() as u64,
+            unacked: (channel.unacked.len() - channel.unacked.aside_len()) as u64,
             consumers: u32::try_from(channel.tags.len()).unwrap_or(u32::MAX),
             prefetch: channel.prefetch,
             global_prefetch: channel.shared.limit,

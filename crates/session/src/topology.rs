@@ -2,6 +2,7 @@
 
 use crate::channel::Channel;
 use crate::connection::Core;
+use crate::reply_to::{REPLY_TO, is_address};
 use crate::requests::{Class, Waiting};
 use crate::{Check, Fault, Flow, Host, Request};
 use std::borrow::Cow;
@@ -150,7 +151,7 @@ impl Channel {
             ShortStr::new(&key).unwrap_or_default(),
             &m.arguments,
         )?;
-        let check = host.check_bind(&binding);
+        let check = refuse_address(&binding).unwrap_or_else(|| host.check_bind(&binding));
         self.propose_binding(
             core,
             check,
@@ -176,7 +177,7 @@ impl Channel {
             ShortStr::new(&key).unwrap_or_default(),
             &m.arguments,
         )?;
-        let check = host.check_unbind(&binding);
+        let check = refuse_address(&binding).unwrap_or_else(|| host.check_unbind(&binding));
         self.propose_binding(
             core,
             check,
@@ -270,6 +271,10 @@ impl Channel {
         m: &wire::QueueDeclare<'_>,
         host: &mut impl Host,
     ) -> Result<Flow, Fault> {
+        let given = m.queue.as_str()?;
+        if given == REPLY_TO || is_address(given) {
+            return self.declare_reply_queue(core, given, m.no_wait, host);
+        }
         if m.passive {
             if !host.may_look_up()? {
                 return Ok(Flow::Hold);
@@ -423,6 +428,13 @@ impl Channel {
             Err(refusal) => Err(refusal.into()),
         }
     }
+}
+
+/// The refusal of a binding whose destination is a direct reply-to address.
+fn refuse_address(binding: &Binding) -> Option<Check> {
+    let text = "cannot bind or unbind to a volatile (direct reply-to) queue";
+    matches!(&binding.destination, Destination::Queue(name) if is_address(name))
+        .then(|| Check::Refused(Refusal::access_refused(text)))
 }
 
 /// Changes nothing, and is answered when every node that routes knows all that this one knows: a change is answered only then, and all before it are made by then.

@@ -3,6 +3,7 @@
 //! Invariant: tags grow; a settled entry in the middle stays until the front reaches it, or until most are settled and the rest is moved together.
 
 use std::collections::VecDeque;
+use warren_model::Settlement;
 
 /// A delivery that waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,6 +21,8 @@ pub(crate) const NOT_HELD: u64 = u64::MAX;
 pub(crate) struct UnackedTags {
     list: VecDeque<Unacked>,
     settled: usize,
+    /// Settled in a transaction: their tags are used up, and their messages still held.
+    aside: Vec<(Unacked, Settlement)>,
 }
 
 impl UnackedTags {
@@ -33,26 +36,32 @@ impl UnackedTags {
         });
     }
 
-    /// How many wait.
+    /// How many wait, be they set aside or not.
     pub(crate) fn len(&self) -> usize {
-        self.list.len() - self.settled
+        self.list.len() - self.settled + self.aside.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.list.len() == self.settled
+        self.len() == 0
     }
 
     /// A consumer does not hold these positions any more: its deliveries of them can be settled, to no effect.
     pub(crate) fn lose(&mut self, consumer: u32, positions: &[u64]) {
-        let of_it = self.list.iter_mut().filter(|u| u.consumer == consumer);
+        let aside = self.aside.iter_mut().map(|(unacked, _)| unacked);
+        let of_it = self
+            .list
+            .iter_mut()
+            .chain(aside)
+            .filter(|u| u.consumer == consumer);
         for unacked in of_it.filter(|u| positions.contains(&u.position)) {
             unacked.position = NOT_HELD;
         }
     }
 
-    /// Deliveries that wait, in the order of their tags.
+    /// Deliveries that wait, in the order of their tags, then those that are set aside.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Unacked> {
-        self.list.iter().filter(|u| !u.settled)
+        let aside = self.aside.iter().map(|(unacked, _)| unacked);
+        self.list.iter().filter(|u| !u.settled).chain(aside)
     }
 
     /// Takes the delivery with this tag.
@@ -101,6 +110,40 @@ impl UnackedTags {
             }
         }
         self.trim();
+    }
+
+    /// Sets the deliveries aside that a settlement names.
+    pub(crate) fn set_aside(&mut self, tag: u64, multiple: bool, settlement: Settlement) {
+        let mut aside = self.take_aside();
+        if multiple {
+            self.take_through((tag != 0).then_some(tag), |u| aside.push((u, settlement)));
+        } else {
+            aside.extend(self.take(tag).map(|u| (u, settlement)));
+        }
+        self.aside = aside;
+    }
+
+    pub(crate) fn aside_len(&self) -> usize {
+        self.aside.len()
+    }
+
+    pub(crate) fn take_aside(&mut self) -> Vec<(Unacked, Settlement)> {
+        std::mem::take(&mut self.aside)
+    }
+
+    /// Opens the tags again that are set aside.
+    pub(crate) fn restore(&mut self) {
+        if self.aside.is_empty() {
+            return;
+        }
+        self.list.retain(|u| !u.settled);
+        self.settled = 0;
+        let open = |(unacked, _)| Unacked {
+            settled: false,
+            ..unacked
+        };
+        self.list.extend(self.aside.drain(..).map(open));
+        self.list.make_contiguous().sort_by_key(|u| u.tag);
     }
 
     fn trim(&mut self) {

@@ -1,5 +1,6 @@
 //! What a session asks its node: checks on the local table, publishes, requests, settlements.
 
+use super::publish::When;
 use super::requests::unavailable;
 use super::{ATTACHMENT_SHIFT, Attachment, Client, Then};
 use crate::audit::{self, Who};
@@ -10,6 +11,7 @@ use crate::logins::Begun;
 use crate::node::UnderWay;
 use crate::permissions::{Access, may_impersonate};
 use crate::publisher::Target;
+use crate::replies::{self, Recipient, ReplyAddress};
 use crate::wire::{Ask, Call, Settled};
 use crate::worker::COMMAND_DEADLINE;
 use tokio::time::Instant;
@@ -224,17 +226,47 @@ impl Host for Client {
 
     #[inline]
     fn publish(&mut self, publish: &Publish<'_>) -> Published {
-        if !self.routable {
-            let since = *self.unroutable_since.get_or_insert_with(Instant::now);
-            if since.elapsed() < self.node.settings().unroutable_wait {
-                return Published::Hold;
-            }
-            return Published::Unavailable("this node has lost contact with the majority of the cluster and does not route; connect to another node".into());
+        self.pass_on(publish, When::Now)
+    }
+
+    fn stage(&mut self, publish: &Publish<'_>) -> Published {
+        self.pass_on(publish, When::AtCommit)
+    }
+
+    fn roll_back(&mut self, channel: u16) {
+        self.transactions.roll_back(channel);
+    }
+
+    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal> {
+        let recipient = Recipient {
+            vhost: self.vhost.clone(),
+            consumer,
+            inbox: self.inbox.clone(),
+            waiting_bytes: self.reply_bytes.clone(),
+        };
+        let address = ReplyAddress::open(&self.node, recipient)?;
+        let name = address.name.clone();
+        self.reply_addresses.insert(consumer, address);
+        Ok(name)
+    }
+
+    fn review_access(&self) -> Result<Vec<u32>, Refusal> {
+        let (table, user, vhost) = (self.node.metadata().table().read(), &self.user, &self.vhost);
+        if table.permission(user, vhost).is_none() {
+            let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
+            return Err(self.told("connection.update-secret", "", Refusal::new(530, reason)));
         }
-        if self.node.alarm() {
-            return Published::Hold;
-        }
-        self.pass_on(publish)
+        let may_read = |name| {
+            self.permissions
+                .allow(&table, user, vhost, Access::Read, name)
+        };
+        let barred = self.attachments.iter().filter(|(_, attachment)| {
+            let queue = table.queue_by_id(attachment.queue.id);
+            attachment.consumes && queue.is_some_and(|queue| !may_read(queue.name))
+        });
+        let mut consumers: Vec<u32> = barred.map(|(&consumer, _)| consumer).collect();
+        consumers.sort_unstable();
+        Ok(consumers)
     }
 
     fn request(&mut self, channel: u16, id: u64, request: Request) {
@@ -268,6 +300,8 @@ impl Host for Client {
                 });
             }
             Request::Fence => self.fence(channel, id),
+            Request::Commit => self.transactions.commit(channel, id),
+            Request::FindReplyAddress(address) => self.find_reply_address(channel, id, address),
             Request::Count(queue) => self.ask(channel, id, queue, Ask::Count, Then::Reply),
             Request::Consume {
                 consumer,
@@ -307,6 +341,7 @@ impl Host for Client {
                     self.ask(channel, id, queue, Ask::Cancel { consumer }, Then::Reply);
                 }
                 None => {
+                    self.reply_addresses.remove(&consumer);
                     let _ = self.inbox.send(Inbox::Reply {
                         channel,
                         id,
@@ -412,6 +447,7 @@ impl Host for Client {
         self.flush();
         self.consumer_call(consumer, Call::Release);
         self.attachments.remove(&consumer);
+        self.reply_addresses.remove(&consumer);
     }
 }
 
@@ -420,6 +456,22 @@ impl Client {
     pub(super) fn told(&self, action: &str, object: &str, refusal: Refusal) -> Refusal {
         audit::change_refused(&self.who(), action, &self.vhost, object, &refusal.text);
         refusal
+    }
+
+    fn find_reply_address(&self, channel: u16, id: u64, address: String) {
+        let (node, inbox, vhost) = (self.node.clone(), self.inbox.clone(), self.vhost.clone());
+        tokio::spawn(async move {
+            let reply = if replies::lives(&node, &vhost, &address).await {
+                Reply::Counts {
+                    messages: 0,
+                    consumers: 1,
+                }
+            } else {
+                let text = format!("no queue '{address}' in vhost '{vhost}'");
+                Reply::Refused(Refusal::not_found(text))
+            };
+            let _ = inbox.send(Inbox::Reply { channel, id, reply });
+        });
     }
 
     fn may(&self, access: Access, kind: &str, name: &str) -> Result<(), Refusal> {
@@ -461,6 +513,8 @@ impl Client {
             | Request::Purge(_)
             | Request::Count(_)
             | Request::Cancel { .. }
+            | Request::Commit
+            | Request::FindReplyAddress(_)
             | Request::Fence => Ok(()),
         }
     }

@@ -8,6 +8,7 @@
 mod host;
 mod publish;
 mod requests;
+mod transactions;
 
 use crate::audit::Who;
 use crate::churn::Churned;
@@ -18,6 +19,7 @@ use crate::owners::Address;
 use crate::permissions::Permissions;
 use crate::publisher::Publisher;
 use crate::registry::ConsumerInfo;
+use crate::replies::ReplyAddress;
 use crate::wire::{Ask, Call, ConsumerCall, Deliveries, ToOwner};
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -25,9 +27,11 @@ pub(crate) use requests::changed;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use transactions::Transactions;
 use warren_model::command::Place;
 use warren_model::message::Message;
 use warren_model::{ConsumerId, NodeId, QueueRef, SessionId, Settlement, ShardId, Subscription};
@@ -137,6 +141,11 @@ pub(crate) struct Client {
     routable: bool,
     unroutable_since: Option<Instant>,
     publisher: Publisher,
+    transactions: Transactions,
+    /// By consumer.
+    reply_addresses: BTreeMap<u32, ReplyAddress>,
+    /// Bytes of direct replies in the inbox.
+    reply_bytes: Arc<AtomicU64>,
     /// By the id of their request.
     takes: BTreeMap<u64, Take>,
     attachments: HashMap<u32, Attachment>,
@@ -175,6 +184,9 @@ impl Client {
             used: None,
             routable: false,
             unroutable_since: None,
+            transactions: Transactions::default(),
+            reply_addresses: BTreeMap::new(),
+            reply_bytes: Arc::default(),
             takes: BTreeMap::new(),
             attachments: HashMap::new(),
             asked: BTreeMap::new(),
@@ -369,6 +381,7 @@ impl Client {
 
     /// The connection is over.
     pub(crate) fn gone(&mut self) {
+        self.finish_commits();
         self.flush();
         self.purge_what_waited();
         if self.count_out() {

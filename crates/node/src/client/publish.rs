@@ -1,15 +1,33 @@
 //! An AMQP session's use of its publisher: publishes go in, confirms come out.
 
 use super::Client;
+use super::transactions::COMMITS;
 use crate::audit::Who;
-use crate::publisher::{Author, Draft, Tag};
+use crate::publisher::{Author, Draft, Publisher, Tag};
 use tokio::time::Instant;
 use warren_session::{Publish, Published, Session};
+
+/// The moment at which a publish goes to its queues.
+#[derive(Clone, Copy)]
+pub(super) enum When {
+    Now,
+    AtCommit,
+}
 
 impl Client {
     /// Hands a publish to the publisher.
     #[inline]
-    pub(super) fn pass_on(&mut self, publish: &Publish<'_>) -> Published {
+    pub(super) fn pass_on(&mut self, publish: &Publish<'_>, when: When) -> Published {
+        if !self.routable {
+            let since = *self.unroutable_since.get_or_insert_with(Instant::now);
+            if since.elapsed() < self.node.settings().unroutable_wait {
+                return Published::Hold;
+            }
+            return Published::Unavailable("this node has lost contact with the majority of the cluster and does not route; connect to another node".into());
+        }
+        if self.node.alarm() {
+            return Published::Hold;
+        }
         let author = Author {
             user: &self.user,
             vhost: &self.vhost,
@@ -28,7 +46,16 @@ impl Client {
         };
         let series = publish.channel;
         let tag = publish.sequence.map(|sequence| Tag { series, sequence });
-        match self.publisher.publish(&author, &draft, tag) {
+        let receivers = match when {
+            When::Now => self.publisher.publish(&author, &draft, tag),
+            When::AtCommit => self.publisher.stage(&author, &draft).map(|staged| {
+                staged.map_or(0, |(message, receivers)| {
+                    self.transactions.stage(publish.channel, message);
+                    receivers
+                })
+            }),
+        };
+        match receivers {
             Ok(0) => Published::Unroutable,
             Ok(outcomes) => Published::Routed(outcomes),
             Err(refusal) => Published::Refused(refusal),
@@ -37,7 +64,15 @@ impl Client {
 
     /// Sends what the turn has gathered.
     pub(crate) fn flush(&mut self) {
+        self.transactions
+            .send(&mut self.publisher, &self.vhost, Publisher::has_room);
         self.publisher.flush();
+    }
+
+    /// The connection ends: commits that have begun go out whole, whatever the window.
+    pub(super) fn finish_commits(&mut self) {
+        self.transactions
+            .send(&mut self.publisher, &self.vhost, |_| true);
     }
 
     /// Gives up what cannot be decided in time. Returns why the connection must end, if it must.
@@ -54,13 +89,22 @@ impl Client {
     /// Tells the session the outcomes that have come about.
     pub(crate) fn settle_outcomes(&mut self, session: &mut Session) {
         self.ask_what_waited();
-        for (tag, is_taken) in self.publisher.outcomes() {
-            session.confirm(tag.series, tag.sequence, is_taken);
-        }
         for (id, is_settled) in self.publisher.receipts() {
             if let Some(take) = self.takes.remove(&id) {
                 self.give(session, &take, is_settled);
             }
+        }
+        // Frames that waited behind a get have been digested, and no other turn may follow.
+        self.flush();
+        for (tag, is_taken) in self.publisher.outcomes() {
+            match tag.series {
+                COMMITS => self.transactions.outcome(tag.sequence, is_taken),
+                channel => session.confirm(channel, tag.sequence, is_taken),
+            }
+        }
+        for answer in self.transactions.answers() {
+            // The connection holds the other end.
+            let _ = self.inbox.send(answer);
         }
     }
 }

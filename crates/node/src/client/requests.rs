@@ -22,6 +22,9 @@ const DONE_OR_NOT: &str = "the queue's owner did not answer in time; the queue m
 impl Client {
     /// Asks every lane that knows of this session whether it has dealt with what was sent before.
     pub(super) fn fence(&mut self, channel: u16, id: u64) {
+        if channel == 0 {
+            self.finish_commits();
+        }
         self.flush();
         if channel == 0 && !self.behind.is_empty() {
             // What the client has asked for is done before its close is answered.

@@ -5,6 +5,7 @@
 
 use crate::leaders::Reattaching;
 use crate::registry::{Detail, Live};
+use crate::replies::DirectReply;
 use crate::wire::ToSession;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub(crate) enum Inbox {
         id: u64,
         reply: Reply,
     },
+    DirectReply(Box<DirectReply>),
     AskAgain(u64),
     /// The verdict on the client's login.
     LoginChecked(Result<(), String>),
@@ -66,7 +68,8 @@ impl Inbox {
                 | ToSession::AskLeave { .. }
                 | ToSession::GiveBack { .. }
                 | ToSession::Cancelled { .. },
-            ) => Manner::Waits,
+            )
+            | Self::DirectReply(_) => Manner::Waits,
             // The client may go on publishing, and may have to before it reads.
             Self::Owner(ToSession::Published { .. })
             | Self::Close(_)

@@ -122,3 +122,19 @@ async fn a_client_that_goes_on_writing_reads_why_it_was_closed() {
     }
     client.publish("q", 50).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_publish_that_waited_behind_a_get_needs_no_further_frame() {
+    let node = start().await;
+    let (mut client, mut other) = (Amqp::open(&node).await, Amqp::open(&node).await);
+    client.declare("q").await;
+    other.declare("other").await;
+    other.consume("other").await;
+    client.publish("q", 1).await;
+    let (queue, no_ack) = ("q".into(), true);
+    client
+        .send(1, warren_protocol::BasicGet { queue, no_ack })
+        .await;
+    client.publish("other", 1).await;
+    assert_eq!(other.delivered(1).await, [0]);
+}

@@ -4,6 +4,7 @@ use super::Node;
 use crate::audit;
 use crate::churn::Churned;
 use crate::connection::Inbox;
+use crate::replies;
 use crate::wire::{FromPeer, ToNode, decode_from_peer, decode_to_session};
 use crate::worker::LaneMessage;
 use std::sync::Weak;
@@ -133,6 +134,7 @@ impl Handler for Wiring {
                 node.shards.on_message(from, lane, frame);
                 Ok(())
             }
+            Lane::Publish if replies::is_marked(&frame) => replies::receive(&node, &frame),
             Lane::Publish => decode_from_peer(frame).map(|message| match message {
                 FromPeer::Owner(lane, message) => {
                     let _ = node.send_here(lane, LaneMessage::Owner(message));
@@ -155,6 +157,7 @@ impl Handler for Wiring {
         match lane {
             Lane::Raft | Lane::Control => node.metadata().on_request(from, lane, frame, reply),
             Lane::Shard | Lane::ShardPulse => node.shards.on_request(from, lane, frame, reply),
+            Lane::Publish if replies::is_marked(&frame) => replies::answer(&node, &frame, reply),
             Lane::Publish => tracing::warn!(%from, "a peer asked where there is nothing to ask"),
             Lane::Delivery if frame.head.is_empty() => crate::observe::answer(&node, frame, reply),
             Lane::Delivery => crate::counts::answer(&node, frame, reply),

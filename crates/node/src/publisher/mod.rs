@@ -16,11 +16,13 @@ pub(crate) mod courier;
 mod routes;
 mod routing;
 pub(crate) mod single;
+mod staged;
 mod standalone;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use routing::Author;
+pub(crate) use staged::Staged;
 
 use crate::node::Node;
 use crate::owners::Address;

@@ -7,10 +7,11 @@ use super::{Draft, Hops, Publisher, Tag, Target, copies};
 use crate::audit::{self, Who};
 use crate::owners::{Address, Owners, lane_of};
 use crate::permissions::{Access, Permissions};
+use crate::replies;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use warren_model::command::Place;
-use warren_model::{QueueId, Refusal};
+use warren_model::{NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, TableBuilder, property_flags};
 use warren_routing::Table;
 
@@ -34,34 +35,71 @@ impl Publisher {
         draft: &Draft<'_>,
         tag: Option<Tag>,
     ) -> Result<u32, Refusal> {
-        if property_flags(draft.properties).is_ok_and(|f| f.has_headers()) {
-            return self.publish_with_headers(author, draft, tag);
-        }
-        let hops = self.way(author, draft, &[])?;
-        Ok(self.enqueue(draft, &hops, tag))
+        self.with_way(author, draft, |publisher, draft, hops, copies| {
+            publisher.dispatch(author.vhost, draft, hops, copies, tag)
+        })
     }
 
-    /// `CC` and `BCC` add keys, and `BCC` is taken out.
-    fn publish_with_headers(
+    /// Calls `then` with the message as its receivers get it, its queues, and the keys that `CC` and
+    /// `BCC` add.
+    #[inline]
+    pub(super) fn with_way<R>(
         &mut self,
         author: &Author<'_>,
         draft: &Draft<'_>,
-        tag: Option<Tag>,
-    ) -> Result<u32, Refusal> {
+        then: impl FnOnce(&mut Self, &Draft<'_>, &[Hop], &[u8]) -> R,
+    ) -> Result<R, Refusal> {
+        if !property_flags(draft.properties).is_ok_and(|f| f.has_headers()) {
+            let hops = self.way(author, draft, &[])?;
+            return Ok(then(self, draft, &hops, &[]));
+        }
         let properties = Properties::parse(draft.properties)
             .map_err(|_| Refusal::new(SYNTAX_ERROR, "malformed properties"))?;
         let copies = copies::of(properties.headers.unwrap_or_default())?;
         let hops = self.way(author, draft, &copies)?;
         let rewritten = without_bcc(&properties);
         let properties = rewritten.as_deref().unwrap_or(draft.properties);
-        Ok(self.enqueue(
+        Ok(then(
+            self,
             &Draft {
                 properties,
                 ..*draft
             },
             &hops,
-            tag,
+            &copies,
         ))
+    }
+
+    /// Gives a message to its queues and reply addresses. Returns how many outcomes will come.
+    #[inline]
+    pub(super) fn dispatch(
+        &mut self,
+        vhost: &str,
+        draft: &Draft<'_>,
+        hops: &[Hop],
+        copies: &[u8],
+        tag: Option<Tag>,
+    ) -> u32 {
+        let queues = self.enqueue(draft, hops, tag);
+        // No queue has an address for its name.
+        if queues > 0 && copies.is_empty() {
+            return queues;
+        }
+        queues + self.reply(vhost, draft, copies, tag)
+    }
+
+    fn reply(&mut self, vhost: &str, draft: &Draft<'_>, copies: &[u8], tag: Option<Tag>) -> u32 {
+        let addresses = reply_addresses(draft, copies);
+        for &(node, address) in &addresses {
+            let head = replies::Head {
+                vhost: vhost.to_owned(),
+                address: address.to_owned(),
+                properties: draft.properties.to_vec(),
+            };
+            let is_sent = replies::send(&self.node, node, head, draft.body);
+            self.outcomes.extend(tag.map(|tag| (tag, is_sent)));
+        }
+        addresses.len() as u32
     }
 
     /// Tells the node what was published to exchanges since the last time.
@@ -182,6 +220,21 @@ impl Publisher {
         }
         !is_allowed
     }
+}
+
+/// The reply addresses among a message's keys, each once. The default exchange alone leads there.
+pub(super) fn reply_addresses<'a>(
+    draft: &Draft<'a>,
+    copies: &'a [u8],
+) -> SmallVec<[(NodeId, &'a str); 1]> {
+    let mut addresses = SmallVec::new();
+    if draft.exchange.is_empty() {
+        let keys = std::iter::once(draft.routing_key).chain(copies::keys(copies));
+        addresses.extend(keys.filter_map(replies::parse));
+        addresses.sort_unstable();
+        addresses.dedup();
+    }
+    addresses
 }
 
 /// The property list without the header `BCC`, if it has that.

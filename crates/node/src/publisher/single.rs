@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use warren_model::Refusal;
-use warren_session::{MessageCounts, check_properties, check_size};
+use warren_session::{MessageCounts, check_properties, check_size, with_reply_address};
 
 /// A content header's frame without its properties: class, weight and body size.
 const HEADER_FRAME_BYTES: usize = warren_protocol::FRAME_OVERHEAD + 12;
@@ -99,6 +99,7 @@ fn check(node: &Node, who: &Who, vhost: &str, draft: &Draft<'_>) -> Result<(), R
         let text = format!("the properties need a frame of {frame} bytes; frame_max is {max}");
         return Err(Refusal::precondition_failed(text));
     }
+    with_reply_address(draft.properties, None)?;
     check_properties(draft.properties, user, || may_impersonate(&table, user))
 }
 

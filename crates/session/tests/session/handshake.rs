@@ -508,3 +508,18 @@ fn a_login_that_takes_time_holds_the_client_up_until_its_verdict() {
     assert_eq!(peer.session.phase(), Phase::Closed);
     peer.expect(&[]);
 }
+
+#[test]
+fn a_new_secret_cancels_consumers_that_may_no_longer_read() {
+    let mut peer = Peer::open();
+    peer.consume(1, "stays", false);
+    peer.host.barred = vec![peer.consume(1, "goes", false)];
+    peer.method(0, wire::ConnectionUpdateSecret::default());
+    peer.expect(&[M(0, Method::ConnectionUpdateSecretOk)]);
+    peer.answer_all();
+    let cancel = wire::BasicCancel {
+        consumer_tag: short("goes"),
+        no_wait: true,
+    };
+    peer.expect(&[M(1, cancel.into())]);
+}

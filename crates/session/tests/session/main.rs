@@ -12,5 +12,7 @@ mod peer;
 mod pipeline;
 mod prefetch;
 mod publishing;
+mod reply_to;
 mod rng;
 mod stats;
+mod transactions;

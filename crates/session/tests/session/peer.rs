@@ -33,6 +33,9 @@ pub enum Call {
     Grant(u32, u32),
     ByLeave(u32, bool),
     Release(u32),
+    /// Channel and body.
+    Stage(u16, Vec<u8>),
+    RollBack(u16),
 }
 
 /// Queues and exchanges are what the test puts there; `amq.*` names are reserved. What becomes of a publish goes by its exchange's name.
@@ -64,6 +67,8 @@ pub struct FakeHost {
     pub impersonates: bool,
     /// Other nodes may lack what this one knows of exchanges and queues.
     pub is_ahead: bool,
+    /// Consumers whose queues the user may no longer read.
+    pub barred: Vec<u32>,
 }
 
 impl FakeHost {
@@ -290,6 +295,26 @@ impl Host for FakeHost {
             body: p.body.to_vec(),
         });
         Self::route(p.exchange)
+    }
+
+    fn stage(&mut self, p: &Publish<'_>) -> Published {
+        if self.hold {
+            return Published::Hold;
+        }
+        self.calls.push(Call::Stage(p.channel, p.body.to_vec()));
+        Self::route(p.exchange)
+    }
+
+    fn roll_back(&mut self, channel: u16) {
+        self.calls.push(Call::RollBack(channel));
+    }
+
+    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal> {
+        Ok(format!("amq.rabbitmq.reply-to.{consumer}"))
+    }
+
+    fn review_access(&self) -> Result<Vec<u32>, Refusal> {
+        Ok(self.barred.clone())
     }
 
     fn request(&mut self, channel: u16, id: u64, request: Request) {
@@ -581,11 +606,13 @@ impl Peer {
                 Reply::Outcome(Outcome::Done)
             }
             Request::Propose(_) => Reply::Outcome(Outcome::Done),
-            Request::Count(_) => Reply::Counts {
+            Request::Count(_) | Request::FindReplyAddress(_) => Reply::Counts {
                 messages: 3,
                 consumers: 2,
             },
-            Request::Consume { .. } | Request::Cancel { .. } | Request::Fence => Reply::Done,
+            Request::Consume { .. } | Request::Cancel { .. } | Request::Fence | Request::Commit => {
+                Reply::Done
+            }
             Request::Get { .. } => Reply::Empty,
             Request::Purge(_) | Request::Delete { .. } => Reply::Counted(4),
         }

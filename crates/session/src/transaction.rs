@@ -1,0 +1,162 @@
+//! tx.*: publishes and settlements that take effect together, or not at all.
+//!
+//! Flow: a publish is checked and routed at once and kept by the host ([`Host::stage`]); a
+//! settlement's tag is checked at once and set aside. A commit lets the host enqueue the publishes,
+//! and settles when the queues have answered: a client that moves messages from one queue to
+//! another loses none if its node dies in between.
+//! Departs from RabbitMQ: frames behind a commit wait for its answer instead of being refused, and
+//! the bytes of a connection's transactions are bounded.
+
+use crate::basic::unknown_tag;
+use crate::channel::Channel;
+use crate::connection::Core;
+use crate::publish::{Held, Whole, unavailable};
+use crate::requests::{Class, Waiting};
+use crate::{Fault, Flow, Host, Publish, Published, Request};
+use std::sync::atomic::Ordering;
+use warren_model::{Refusal, Settlement};
+use warren_protocol::Method;
+
+/// The uncommitted publishes of a connection may take so much memory, or that of two of the largest
+/// messages if that is more.
+const UNCOMMITTED_BYTES_MAX: u64 = 128 << 20;
+/// The host's memory for a publish besides its content, and for each of its queues.
+const BYTES_A_PUBLISH: usize = 256;
+const BYTES_A_QUEUE: usize = 16;
+
+/// A channel's publishes since its last commit or rollback.
+#[derive(Debug)]
+pub(crate) struct Transaction {
+    pub(crate) publishes: u64,
+    /// The frames that give unroutable mandatory messages back.
+    returns: Vec<u8>,
+    returned: u64,
+    dropped: u64,
+    held: Held,
+}
+
+impl Transaction {
+    fn begin(core: &Core) -> Box<Self> {
+        Box::new(Self {
+            publishes: 0,
+            returns: Vec::new(),
+            returned: 0,
+            dropped: 0,
+            held: Held::of(core),
+        })
+    }
+
+    /// Takes a publish of the channel.
+    pub(crate) fn stage(
+        &mut self,
+        core: &Core,
+        whole: &Whole<'_>,
+        publish: &Publish<'_>,
+        host: &mut impl Host,
+    ) -> Result<Flow, Fault> {
+        let max = UNCOMMITTED_BYTES_MAX.max(core.message_max.saturating_mul(2));
+        if core.unfinished.load(Ordering::Relaxed) > max {
+            let text =
+                format!("transaction too large: a connection may have {max} bytes uncommitted");
+            return Err(Refusal::precondition_failed(text).into());
+        }
+        let bytes = whole.len() + BYTES_A_PUBLISH;
+        match host.stage(publish) {
+            Published::Routed(queues) => self.held.add(bytes + queues as usize * BYTES_A_QUEUE),
+            Published::Unroutable if whole.mandatory => {
+                whole.give_back(publish.channel, core.frame_max, &mut self.returns);
+                self.held.add(bytes);
+                self.returned += 1;
+            }
+            Published::Unroutable => self.dropped += 1,
+            Published::Refused(refusal) => return Err(refusal.into()),
+            Published::Hold => return Ok(Flow::Hold),
+            Published::Unavailable(why) => return Err(unavailable(&why)),
+        }
+        self.publishes += 1;
+        Ok(Flow::Done)
+    }
+}
+
+impl Channel {
+    pub(crate) fn tx_select(&mut self, core: &mut Core) -> Result<Flow, Fault> {
+        if self.confirms.is_some() {
+            return Err(
+                Refusal::precondition_failed("cannot switch from confirm to tx mode").into(),
+            );
+        }
+        self.transaction
+            .get_or_insert_with(|| Transaction::begin(core));
+        self.answer(core, false, Method::TxSelectOk)
+    }
+
+    pub(crate) fn tx_commit(
+        &mut self,
+        core: &mut Core,
+        host: &mut impl Host,
+    ) -> Result<Flow, Fault> {
+        let ended = *self.next_transaction(core)?;
+        core.out.extend_from_slice(&ended.returns);
+        self.count(core, |counts| {
+            counts.publish += ended.publishes;
+            counts.return_unroutable += ended.returned;
+            counts.drop_unroutable += ended.dropped;
+        });
+        let waiting = Waiting::Committed { _held: ended.held };
+        self.ask(
+            core,
+            Class::Alone,
+            (90, 20),
+            false,
+            waiting,
+            Request::Commit,
+            host,
+        )
+    }
+
+    pub(crate) fn tx_rollback(
+        &mut self,
+        core: &mut Core,
+        host: &mut impl Host,
+    ) -> Result<Flow, Fault> {
+        self.next_transaction(core)?;
+        host.roll_back(self.number);
+        self.unacked.restore();
+        self.answer(core, false, Method::TxRollbackOk)
+    }
+
+    /// Begins the next transaction, and returns the one that ends.
+    fn next_transaction(&mut self, core: &Core) -> Result<Box<Transaction>, Refusal> {
+        match &mut self.transaction {
+            Some(transaction) => Ok(std::mem::replace(transaction, Transaction::begin(core))),
+            None => Err(Refusal::precondition_failed("channel is not transactional")),
+        }
+    }
+
+    /// ack, nack or reject in a transaction.
+    pub(crate) fn settle_at_commit(
+        &mut self,
+        tag: u64,
+        multiple: bool,
+        settlement: Settlement,
+    ) -> Result<Flow, Fault> {
+        let means_all = multiple && tag == 0;
+        if !means_all && !self.unacked.contains(tag) {
+            return Err(unknown_tag(tag));
+        }
+        self.unacked.set_aside(tag, multiple, settlement);
+        Ok(Flow::Done)
+    }
+
+    /// The queues have answered a commit's publishes: its settlements take effect.
+    pub(crate) fn settle_committed(&mut self, core: &mut Core, host: &mut impl Host) {
+        for (unacked, settlement) in self.unacked.take_aside() {
+            core.settled(unacked.consumer, &mut self.shared);
+            host.settle(unacked.consumer, unacked.position, settlement);
+            self.count(core, |counts| {
+                counts.ack += u64::from(settlement == Settlement::Accept)
+            });
+        }
+        core.serve(&mut self.shared, host);
+    }
+}

@@ -1,0 +1,123 @@
+//! Transactions: the moment at which the host and the client hear of each thing.
+
+use crate::peer::*;
+use warren_model::{Refusal, Settlement};
+use warren_protocol::{self as wire, Method};
+use warren_session::{Reply, Request};
+
+/// Channel 1 is transactional, and consumer 1 holds positions 11 to 14 under tags 1 to 4.
+fn selected() -> Peer {
+    let mut peer = Peer::open();
+    peer.method(1, Method::TxSelect);
+    peer.expect(&[M(1, Method::TxSelectOk)]);
+    let consumer = peer.consume(1, "c", false);
+    for position in 11..=14 {
+        peer.deliver(consumer, position, false);
+    }
+    peer.session.out().clear();
+    peer
+}
+
+fn ack(peer: &mut Peer, delivery_tag: u64, multiple: bool) {
+    peer.method(
+        1,
+        wire::BasicAck {
+            delivery_tag,
+            multiple,
+        },
+    );
+}
+
+fn accepted(position: u64) -> Call {
+    Call::Settle(1, position, Settlement::Accept)
+}
+
+#[test]
+fn a_commit_settles_when_its_publishes_are_safe() {
+    let mut peer = selected();
+    ack(&mut peer, 2, true);
+    peer.send(&publish(1, "x1", "k", false, b"a"));
+    peer.method(1, Method::TxCommit);
+    peer.send(&publish(1, "x1", "k", false, b"b"));
+    peer.expect(&[]);
+    assert_eq!(
+        peer.calls(),
+        [
+            Call::Stage(1, b"a".into()),
+            Call::Request(1, Request::Commit)
+        ]
+    );
+    peer.answer(Reply::Done);
+    peer.expect(&[M(1, Method::TxCommitOk)]);
+    assert_eq!(
+        peer.calls(),
+        [accepted(11), accepted(12), Call::Stage(1, b"b".into())]
+    );
+    let counts = peer.session.counts();
+    assert_eq!((counts.publish, counts.ack), (1, 2));
+}
+
+#[test]
+fn a_rollback_opens_tags_again_and_drops_returns() {
+    let mut peer = selected();
+    ack(&mut peer, 3, false);
+    ack(&mut peer, 1, false);
+    peer.send(&publish(1, "void", "k", true, b"a"));
+    peer.method(1, Method::TxRollback);
+    assert_eq!(peer.calls().pop(), Some(Call::RollBack(1)));
+    ack(&mut peer, 3, true);
+    peer.method(1, Method::TxCommit);
+    peer.answer(Reply::Done);
+    peer.expect(&[M(1, Method::TxRollbackOk), M(1, Method::TxCommitOk)]);
+    assert_eq!(peer.calls()[1..], [11, 12, 13].map(accepted));
+}
+
+#[test]
+fn a_tag_is_used_up_at_once() {
+    let mut peer = selected();
+    ack(&mut peer, 2, false);
+    ack(&mut peer, 2, false);
+    peer.expect_channel_close(
+        1,
+        406,
+        "PRECONDITION_FAILED - unknown delivery tag 2",
+        (60, 80),
+    );
+    assert_eq!(peer.calls()[..2], [Call::RollBack(1), Call::Release(1)]);
+}
+
+#[test]
+fn a_new_leader_hears_of_messages_whose_acks_are_not_committed() {
+    let mut peer = selected();
+    ack(&mut peer, 0, true);
+    peer.session.lost(1, &[12]);
+    let mut held = Vec::new();
+    peer.session.each_held(|_, position| held.push(position));
+    assert_eq!(held, [11, 13, 14]);
+}
+
+#[test]
+fn a_partial_commit_settles_and_closes_the_channel() {
+    let mut peer = selected();
+    ack(&mut peer, 1, false);
+    peer.method(1, Method::TxCommit);
+    peer.answer(Reply::Refused(Refusal::precondition_failed("partial")));
+    peer.expect_channel_close(1, 406, "PRECONDITION_FAILED - partial", (90, 20));
+    assert_eq!(peer.calls()[1], accepted(11));
+}
+
+#[test]
+fn uncommitted_publishes_are_bounded() {
+    let mut peer = selected();
+    let message = publish(1, "x1", "k", false, &vec![0; 100_000]);
+    while peer.session.unfinished_bytes() <= 128 << 20 {
+        let before = peer.session.unfinished_bytes();
+        peer.send(&message);
+        peer.calls();
+        assert!(peer.session.unfinished_bytes() > before + 100_000);
+    }
+    peer.send(&message);
+    let text = "PRECONDITION_FAILED - transaction too large: a connection may have 134217728 bytes uncommitted";
+    peer.expect_channel_close(1, 406, text, (60, 40));
+    assert_eq!(peer.session.unfinished_bytes(), 0);
+}
