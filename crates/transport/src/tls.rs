@@ -178,6 +178,11 @@ impl Tls {
         &self.authorities
     }
 
+    /// Whether the certificate carries a node's name.
+    pub fn is_for(&self, name: &str) -> bool {
+        self.own.is_called(name)
+    }
+
     /// Lets whoever has a node's certificate go by any name: while certificates that lack the
     /// nodes' names are replaced.
     #[must_use]

@@ -530,7 +530,7 @@ fn some_address<'de, D: Deserializer<'de>>(
 }
 
 /// The line of a key, like `node.name`, in a file that has been read; that of its section if the key is not there.
-fn line_of(text: &str, key: &str) -> Option<usize> {
+pub fn line_of(text: &str, key: &str) -> Option<usize> {
     let document = DeTable::parse(text).ok()?;
     let (mut table, mut start) = (Some(document.get_ref()), None);
     for part in key.split('.') {
@@ -558,7 +558,7 @@ mod tests {
     #[test]
     fn the_examples_explain_every_limit() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
-        for name in ["node1", "node2", "node3", "single"] {
+        for name in ["node1", "node2", "node3", "single", "package/warren"] {
             let path = folder.join(name).with_extension("toml");
             File::load(&path).unwrap();
             let is_key = |text: &str| text.bytes().all(|b| b == b'_' || b.is_ascii_lowercase());

@@ -3,6 +3,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod audit_file;
+mod check;
 mod config;
 mod heal;
 mod listener;
@@ -15,7 +16,7 @@ mod subject;
 mod tls;
 mod traces;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 use config::File;
 use listener::Kind;
 use rustls::pki_types::CertificateDer;
@@ -55,6 +56,9 @@ struct Arguments {
     /// Data folder, instead of the configuration's node.data_dir.
     #[arg(long, global = true, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Say whether the configuration and the certificates that it names are right, and run no node.
+    #[arg(long, requires = "config")]
+    check: bool,
     /// Without one, a node is run.
     #[command(subcommand)]
     command: Option<Command>,
@@ -75,6 +79,9 @@ enum Command {
         /// The user's name.
         name: String,
     },
+    /// Write this program's manual pages into a folder.
+    #[command(hide = true)]
+    Manual { folder: PathBuf },
 }
 
 /// How often the storage is asked whether it has failed.
@@ -134,6 +141,18 @@ fn main() -> ExitCode {
     };
     if let Some(dir) = arguments.data_dir {
         file.node.data_dir = dir;
+    }
+    if let Some(path) = arguments.config.as_ref().filter(|_| arguments.check) {
+        if let Err(mistake) = check::files(&file, path) {
+            return fail(EX_CONFIG, &mistake);
+        }
+        println!("{} is right", path.display());
+        return ExitCode::SUCCESS;
+    }
+    if let Some(Command::Manual { folder }) = &arguments.command {
+        let written = std::fs::create_dir_all(folder)
+            .and_then(|()| clap_mangen::generate_to(Arguments::command(), folder));
+        return written.map_or_else(|error| fail(EX_UNAVAILABLE, &error), |()| ExitCode::SUCCESS);
     }
     if let Some(Command::RecoverAdmin { name }) = arguments.command {
         return match recover::administrator(&name, &file.node.data_dir) {

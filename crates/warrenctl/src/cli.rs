@@ -7,9 +7,9 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 
 use crate::commands::{
-    alias, binding, cert, channel, check, cluster, completions, connection, consumer, definitions,
-    exchange, limit, log, message, node, parameter, password, permission, policy, queue, ring,
-    routing, topic_permission, user, vhost,
+    alias, binding, cert, channel, check, cluster, completions, config, connection, consumer,
+    definitions, exchange, limit, log, manual, message, node, parameter, password, permission,
+    policy, queue, ring, routing, topic_permission, user, vhost,
 };
 
 /// Look at and administer a Warren cluster through the HTTP API of any of its nodes.
@@ -208,6 +208,11 @@ pub enum Noun {
     /// The log of a node.
     #[command(subcommand)]
     Log(log::Verb),
+    /// A node's configuration file.
+    #[command(subcommand)]
+    Config(config::Verb),
+    /// Write manual pages.
+    Manual(manual::Options),
     /// Print completions for a shell.
     Completions(completions::Options),
     /// The common commands by rabbitmqctl's names.

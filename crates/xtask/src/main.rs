@@ -1,12 +1,13 @@
 //! `cargo xtask`: everything that one does with the repository, as one program.
 //!
 //! `cluster` builds and runs the three-node cluster of `cluster-config/` on this machine and proves that it works, `test` runs every
-//! check in order, `simulate` hands over to the simulator. What the machine lacks for that is installed, or named with the one command
-//! that installs it.
+//! check in order, `package` builds packages, `simulate` hands over to the simulator. Programs that
+//! the machine lacks are installed, or named with the one command that installs them.
 
 mod amqp;
 mod checks;
 mod cluster;
+mod dist;
 mod packages;
 mod repository;
 mod run;
@@ -31,6 +32,8 @@ enum Task {
     Cluster(cluster::Arguments),
     /// Run the checks: all of them in order, or those named.
     Test(checks::Arguments),
+    /// Build a Debian package, and an archive of the same files for other systems.
+    Package(dist::Arguments),
     /// Run the deterministic simulator with these arguments.
     Simulate(simulate::Arguments),
 }
@@ -46,6 +49,7 @@ fn main() -> ExitCode {
     let result = match arguments.task {
         Task::Cluster(arguments) => cluster::run(&arguments),
         Task::Test(arguments) => checks::run(&arguments),
+        Task::Package(arguments) => dist::run(&arguments),
         Task::Simulate(arguments) => simulate::run(&arguments),
     };
     match result {

@@ -12,12 +12,20 @@ use crate::run;
 
 /// Installs what builds lack.
 pub fn ensure() -> Result<()> {
+    let (library, present) = (libclang_package(), libclang().is_some());
     packages::ensure(&[
         Need::program("c++", "g++", "a C++ compiler, for RocksDB"),
+        // bindgen loads the newest libclang: one without its headers would break `cargo install`,
+        // which does not see the checkout's settings.
+        Need {
+            what: "libclang's own headers",
+            package: library.replace("libclang1-", "libclang-common-") + "-dev",
+            present,
+        },
         Need {
             what: "libclang, for RocksDB's bindings",
-            package: libclang_package(),
-            present: libclang().is_some(),
+            package: library,
+            present,
         },
         Need::program("ccache", "ccache", "ccache, to compile RocksDB only once"),
     ])

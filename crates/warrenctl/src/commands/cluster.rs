@@ -6,7 +6,7 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::join::{self, Join};
-use super::{Context, health, listing};
+use super::{Context, health, listing, new_cluster};
 use crate::cli::Format;
 use crate::client::{Client, Method, Request, segment};
 use crate::failure::Failure;
@@ -40,6 +40,11 @@ pub enum Verb {
 
 Example: warrenctl cluster health --output json")]
     Health,
+    /// Write configurations and certificates for the machines of a new cluster. No node is asked.
+    #[command(
+        after_help = "Example: warrenctl cluster new --nodes a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
+    )]
+    New(new_cluster::Options),
     /// Check that a new node can join, or take the place of one that is lost, and write its configuration. It joins when it starts.
     #[command(
         after_help = "Example: warrenctl cluster join node4 --address 10.0.0.4:7671 --amqp 10.0.0.4:5672 --http 10.0.0.4:15672 --out node4.toml"
@@ -113,6 +118,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Status => status(context),
         Verb::Health => health::run(context),
+        Verb::New(options) => new_cluster::run(options, context.quiet),
         Verb::Join(options) => join::join(context, options),
         Verb::Drain(Drain { leaving, force }) => empty(context, leaving, *force),
         Verb::Revive(options) => revive(context, options),

@@ -8,6 +8,7 @@ pub mod channel;
 pub mod check;
 pub mod cluster;
 pub mod completions;
+pub mod config;
 pub mod connection;
 pub mod consumer;
 pub mod definitions;
@@ -17,7 +18,9 @@ pub mod join;
 pub mod limit;
 mod listing;
 pub mod log;
+pub mod manual;
 pub mod message;
+pub mod new_cluster;
 pub mod node;
 pub mod parameter;
 pub mod password;
@@ -229,6 +232,15 @@ fn once(arguments: &Arguments) -> Result<(), Failure> {
     if let Noun::Completions(options) = &arguments.noun {
         return completions::run(options);
     }
+    if let Noun::Config(verb) = &arguments.noun {
+        return config::run(verb);
+    }
+    if let Noun::Manual(options) = &arguments.noun {
+        return manual::run(options);
+    }
+    if let Noun::Cluster(cluster::Verb::New(options)) = &arguments.noun {
+        return new_cluster::run(options, arguments.quiet);
+    }
     if let Noun::Cert(verb) = &arguments.noun {
         return cert::run(verb, arguments.quiet);
     }
@@ -270,6 +282,8 @@ fn once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Log(verb) => log::run(&context, verb),
         Noun::Password(verb) => password::run(verb),
         Noun::Cert(verb) => cert::run(verb, arguments.quiet),
+        Noun::Config(verb) => config::run(verb),
+        Noun::Manual(options) => manual::run(options),
         Noun::Completions(options) => completions::run(options),
     };
     result.map_err(|failure| match (failure, whose_password(&arguments.noun)) {

@@ -85,6 +85,9 @@ fn all(repository: &Repository, pytest: impl Fn() -> Command) -> Result<()> {
 
 fn needs() -> Vec<Need> {
     vec![
+        crate::dist::need(),
+        Need::program("ip", "iproute2", "ip, for networks of the tests' own"),
+        Need::package("procps", "kill, which Warren's package depends on"),
         Need::program("node", "nodejs", "Node.js, for its client"),
         Need::program("npm", "npm", "npm, for the client of Node.js"),
         Need::program(

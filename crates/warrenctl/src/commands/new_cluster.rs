@@ -1,0 +1,168 @@
+//! `warrenctl cluster new`: configurations and certificates for the machines of a new cluster.
+//!
+//! Each node gets a folder that becomes its `/etc/warren`. The CA's key lies in none of them.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use super::config::EXAMPLE;
+use crate::failure::Failure;
+use crate::output;
+
+/// The CA's folder, beside those of the nodes.
+const CA: &str = "ca";
+const LINKS_PORT: u16 = 7671;
+const PORTS: [u16; 3] = [5672, 15672, LINKS_PORT];
+/// A name becomes that of a file, with an ending.
+const NAME_BYTES_MAX: usize = 200;
+
+/// The cluster to be.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// The nodes, each with the host name or address under which the others reach it, unless that
+    /// is its name.
+    #[arg(long, required = true, value_delimiter = ',', value_name = "NAME[=HOST],…", value_parser = member)]
+    nodes: Vec<Member>,
+    /// The cluster's name.
+    #[arg(long, default_value = "warren")]
+    name: String,
+    /// The folder to write to, which must be new or empty.
+    #[arg(long, default_value = "warren-cluster")]
+    folder: PathBuf,
+}
+
+#[derive(Clone, Debug)]
+struct Member {
+    name: String,
+    host: String,
+}
+
+fn member(text: &str) -> Result<Member, String> {
+    let (name, host) = text.split_once('=').unwrap_or((text, text));
+    if !is_host_name(name) || name == CA {
+        return Err(format!(
+            "'{name}' cannot name a node: write it like a host name, other than '{CA}', as in node1=10.0.0.1"
+        ));
+    }
+    if !is_host_name(host) && host.parse::<IpAddr>().is_err() {
+        return Err(format!(
+            "'{host}' is neither a host name nor an address; it takes no port"
+        ));
+    }
+    Ok(Member {
+        name: name.to_owned(),
+        host: host.to_owned(),
+    })
+}
+
+fn is_host_name(text: &str) -> bool {
+    let is_name = rustls::pki_types::DnsName::try_from(text).is_ok();
+    is_name && text.len() <= NAME_BYTES_MAX
+}
+
+impl Member {
+    fn address(&self) -> String {
+        match self.host.parse() {
+            Ok(ip) => SocketAddr::new(ip, LINKS_PORT).to_string(),
+            Err(_) => format!("{}:{LINKS_PORT}", self.host),
+        }
+    }
+
+    fn listens_on(&self) -> IpAddr {
+        match self.host.parse::<IpAddr>() {
+            // Several nodes can share a machine so.
+            Ok(ip) if ip.is_loopback() => ip,
+            Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+            Ok(IpAddr::V4(_)) | Err(_) => Ipv4Addr::UNSPECIFIED.into(),
+        }
+    }
+}
+
+/// Writes the folders, and says how to go on.
+pub fn run(options: &Options, quiet: bool) -> Result<(), Failure> {
+    check(options)?;
+    let ca = options.folder.join(CA);
+    let mut told = String::new();
+    for node in &options.nodes {
+        let (name, host) = ([node.name.clone()], [node.host.clone()]);
+        warren_certificates::ensure(&ca, &name, &host)
+            .map_err(|error| Failure::Output(error.to_string()))?;
+        let folder = options.folder.join(&node.name);
+        write_folder(options, node, &ca, &folder)
+            .map_err(|error| Failure::Output(format!("{}: {error}", folder.display())))?;
+        told += &format!("made {}, for {}\n", folder.display(), node.host);
+    }
+    if quiet {
+        return Ok(());
+    }
+    output::write(&format!(
+        "{told}Keep {} to yourself: it signs later nodes. As root on each machine, with its folder:\n  \
+         cp -r FOLDER/. /etc/warren/ && chown -R warren /etc/warren/certificates\n  \
+         systemctl enable --now warren\n",
+        ca.display()
+    ))
+}
+
+fn check(Options { nodes, folder, .. }: &Options) -> Result<(), Failure> {
+    for (at, node) in nodes.iter().enumerate() {
+        let same = |other: &&Member| {
+            other.name.eq_ignore_ascii_case(&node.name)
+                || other.host.eq_ignore_ascii_case(&node.host)
+        };
+        if let Some(other) = nodes[..at].iter().find(same) {
+            return Err(Failure::Usage(format!(
+                "nodes '{}' and '{}' need a name and a host of their own each",
+                other.name, node.name
+            )));
+        }
+    }
+    if fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some()) {
+        return Err(Failure::Data(format!(
+            "{} is not empty: name another one in --folder, or add a node with `cluster join`",
+            folder.display()
+        )));
+    }
+    Ok(())
+}
+
+fn write_folder(options: &Options, node: &Member, ca: &Path, folder: &Path) -> io::Result<()> {
+    let certificates = folder.join("certificates");
+    fs::create_dir_all(&certificates)?;
+    fs::copy(ca.join("ca.pem"), certificates.join("ca.pem"))?;
+    for file in ["pem", "key"].map(|kind| format!("{}.{kind}", node.name)) {
+        fs::rename(ca.join(&file), certificates.join(&file))?;
+    }
+    fs::write(folder.join("warren.toml"), configuration(options, node))
+}
+
+/// The example with a node's values, so that its comments come along.
+fn configuration(options: &Options, node: &Member) -> String {
+    let peer = |peer: &Member| {
+        format!(
+            "    {{ name = \"{}\", address = \"{}\" }},\n",
+            peer.name,
+            peer.address()
+        )
+    };
+    let peers: String = options.nodes.iter().map(peer).collect();
+    let own = |line: &str| {
+        let listens = |port: &u16| line == format!("listen = \"127.0.0.1:{port}\"");
+        if let Some(port) = PORTS.into_iter().find(listens) {
+            return format!("listen = \"{}\"", SocketAddr::new(node.listens_on(), port));
+        }
+        match line {
+            r#"name = "warren""# => format!("name = {}", toml::Value::from(options.name.as_str())),
+            "peers = []" => format!("peers = [\n{peers}]"),
+            r#"name = "node1""#
+            | "# [tls]"
+            | r#"# ca = "certificates/ca.pem""#
+            | r#"# certificate = "certificates/node1.pem""#
+            | r#"# key = "certificates/node1.key""# => {
+                line.trim_start_matches("# ").replace("node1", &node.name)
+            }
+            other => other.to_owned(),
+        }
+    };
+    EXAMPLE.lines().map(|line| own(line) + "\n").collect()
+}
