@@ -81,6 +81,18 @@ def test_wrong_configuration(target, tmp_path, old, new, line, words):
         assert word in result.stderr, f"{word!r} is not named: {result.stderr}"
 
 
+def test_an_empty_file_is_told(target, tmp_path):
+    """The node goes on with the usual ports, so it gets a network of its own, and a data folder that ends it."""
+    target.skip_on("rabbitmq", "it has another configuration")
+    apart = ["unshare", "--net", "--map-root-user"]
+    if subprocess.run([*apart, "true"]).returncode:
+        pytest.skip("this machine gives no network namespace")
+    file = tmp_path / "empty.toml"
+    file.write_text("# nothing\n")
+    result = subprocess.run([*apart, target.binary, "--config", file, "--data-dir", file / "data"], capture_output=True, text=True, timeout=20)
+    assert re.search(r"WARN .*sets nothing.*empty\.toml", result.stderr), result.stderr
+
+
 def test_missing_configuration_file(target, tmp_path):
     """A configuration file that is not there: not zero, and the message names it."""
     target.skip_on("rabbitmq", "it has another configuration")

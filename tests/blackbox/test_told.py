@@ -30,7 +30,7 @@ def told(node, message, *fields):
 def test_the_log_says_what_operators_want_to_know(cluster):
     """At info: where a node listens, that it has joined, who leads, and each connection's begin and end with user and peer."""
     for node in cluster.nodes:
-        told(node, "listening", f"amqp=127.0.0.1:{node.amqp}", f"http=127.0.0.1:{node.http}")
+        told(node, "listening", f"amqp=127.0.0.1:{node.amqp}", f"http=127.0.0.1:{node.http}", f'data="{node.folder / "data"}"')
         told(node, "is up", f"node={node.name}")
         assert re.search(r"leader=Some\(", told(node, "metadata leader changed", f"node={node.name}"))
         told(node, "this node leads the shard")
@@ -57,3 +57,13 @@ def test_publishes_without_a_majority(cluster):
     closed = plain.expect_close(320, timeout=PATIENCE_S + 2)
     assert closed.text.startswith("CONNECTION_FORCED - this node has lost contact with the majority of the cluster"), closed
     assert confirming.alive, "a nack is all"
+
+
+def test_another_number_of_shards_is_told(tmp_path):
+    with own_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        node.stop()
+        file = node.folder / "node.toml"
+        file.write_text(file.read_text().replace("shards = 12", "shards = 5"))
+        cluster.start(1)
+        assert re.search("WARN .*the number of shards stays .* shards=12 configured=5", node.log), node.log

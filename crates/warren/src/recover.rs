@@ -23,5 +23,7 @@ fn password(user: &str) -> std::io::Result<String> {
     }
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
+    // Editors put a byte-order mark before what people see.
+    let line = line.trim_start_matches('\u{feff}');
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }

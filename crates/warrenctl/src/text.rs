@@ -1,10 +1,10 @@
 //! Text files as people save them: with a byte-order mark, too, or in UTF-16, as PowerShell writes
 //! them.
 
-use std::io::{self, Read};
+use std::io::{self, BufRead, Read};
 use std::path::Path;
 
-use encoding_rs::UTF_8;
+use encoding_rs::{Encoding, UTF_8};
 
 /// What a file says.
 pub fn of_file(path: &Path) -> io::Result<String> {
@@ -16,6 +16,21 @@ pub fn of_standard_input() -> io::Result<String> {
     let mut bytes = Vec::new();
     io::stdin().read_to_end(&mut bytes)?;
     decoded(&bytes)
+}
+
+/// The first line, if there is one. A program that writes it need not close its pipe.
+pub fn first_line(mut input: impl BufRead) -> io::Result<Option<String>> {
+    let mut bytes = Vec::new();
+    input.read_until(b'\n', &mut bytes)?;
+    // In UTF-16 that byte is half a character.
+    if Encoding::for_bom(&bytes).is_some_and(|(encoding, _)| encoding != UTF_8) {
+        input.read_to_end(&mut bytes)?;
+    }
+    let text = decoded(&bytes)?;
+    Ok(text
+        .lines()
+        .next()
+        .map(|line| line.trim_end_matches('\r').to_owned()))
 }
 
 fn decoded(bytes: &[u8]) -> io::Result<String> {
@@ -32,6 +47,18 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+
+    #[test]
+    fn a_first_line_is_what_people_see() {
+        for bytes in [
+            b"s".as_slice(),
+            b"\xef\xbb\xbfs\r\nt",
+            b"\xff\xfes\0\r\0\n\0t\0",
+        ] {
+            assert_eq!(first_line(bytes).unwrap().unwrap(), "s");
+        }
+        assert_eq!(first_line(io::empty()).unwrap(), None);
+    }
 
     #[test]
     fn marks_are_no_part_of_a_text() {

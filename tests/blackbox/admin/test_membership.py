@@ -89,6 +89,7 @@ def test_a_node_is_drained_under_load_and_nothing_is_lost(own, eventually):
     assert answer["draining"] is True and answer["takes_over"] == [n.name for n in own.nodes if n is not drained]
     assert answer["exclusive_queues"] == 1 and "1 exclusive queues" in answer["lost_when_it_stops"], answer
     assert "is drained" in result.stderr
+    assert (answer["drained"], answer["shards_held"], answer["shards_led"]) == (True, 0, 0), "the table is that of the end"
     entry = member(own[3], "node2")
     assert (entry["up"], entry["draining"], entry["drained"], entry["shards_held"], entry["shards_led"]) == (True, True, True, 0, 0)
     ring = node.get("ring").json
@@ -108,7 +109,8 @@ def test_a_node_is_drained_under_load_and_nothing_is_lost(own, eventually):
     drained.ready()
     assert member(node, "node2")["draining"] is True, "a restart does not revive it"
 
-    own.run("cluster", "revive", "node2", "--wait", "--timeout", "50")
+    answer = json.loads(own.run("cluster", "revive", "node2", "--wait", "--timeout", "50", "--output", "json").stdout)
+    assert answer["shards_placed"] > 0 and answer["shards_held"] > 0, answer
     entry = member(node, "node2")
     assert entry["draining"] is False and entry["shards_placed"] > 0
     eventually(lambda: member(node, "node2")["shards_led"] > 0, "it leads again")

@@ -38,3 +38,13 @@ def test_who_has_the_machine_gets_in_again(new_cluster, tmp_path):
         cluster.stop()
     stopped = recover(cluster, node, "heir", "other\n")
     assert stopped.returncode == 69 and "no node runs" in stopped.stderr, stopped.stderr
+
+
+def test_a_byte_order_mark_is_no_part_of_a_password(cluster):
+    try:
+        cluster.run("user", "declare", "marked", "--tags", "management", "--password-stdin", text="\ufefffirst\r\n")
+        assert cluster[1].get("whoami", user="marked", password="first").status == 200
+        assert recover(cluster, cluster[1], "marked", "\ufeffsecond\r\n").returncode == 0
+        assert cluster[1].get("whoami", user="marked", password="second").status == 200
+    finally:
+        cluster[1].delete("users/marked")

@@ -141,12 +141,11 @@ fn empty(context: &Context, options: &Leaving, force: bool) -> Result<(), Failur
         options.node
     ))?;
     let answer = move_node(context, "drain", &options.node, force)?;
-    tell(context, &answer)?;
     if let Some(fewer) = fewer_copies(&answer) {
         context.done(&fewer);
     }
     if !options.wait {
-        return Ok(());
+        return tell(context, &answer);
     }
     let what = format!("node '{}' is drained", options.node);
     let patience = Duration::from_secs(options.timeout);
@@ -173,15 +172,15 @@ fn empty(context: &Context, options: &Leaving, force: bool) -> Result<(), Failur
             count("shards_held"),
             count("shards_led")
         )))
-    })
+    })?;
+    tell_anew(context, answer, &options.node)
 }
 
 /// Gives a drained node its share again.
 pub fn revive(context: &Context, options: &Leaving) -> Result<(), Failure> {
     let answer = move_node(context, "revive", &options.node, false)?;
-    tell(context, &answer)?;
     if !options.wait {
-        return Ok(());
+        return tell(context, &answer);
     }
     let what = format!("node '{}' has its share again", options.node);
     let patience = Duration::from_secs(options.timeout);
@@ -203,7 +202,8 @@ pub fn revive(context: &Context, options: &Leaving) -> Result<(), Failure> {
                 placed.unwrap_or(0)
             )),
         })
-    })
+    })?;
+    tell_anew(context, answer, &options.node)
 }
 
 /// Takes a node out of the cluster without asking.
@@ -291,6 +291,17 @@ fn tell(context: &Context, answer: &Value) -> Result<(), Failure> {
         return Ok(());
     }
     context.object(answer)
+}
+
+/// The same after a wait, with the numbers that the node has by now.
+fn tell_anew(context: &Context, mut answer: Value, node: &str) -> Result<(), Failure> {
+    let entry = member(context, node)?;
+    for (field, value) in answer.as_object_mut().into_iter().flatten() {
+        if let Some(now) = entry.get(field) {
+            value.clone_from(now);
+        }
+    }
+    tell(context, &answer)
 }
 
 /// What is to be known if durable queues have fewer copies than the cluster's nodes could hold.

@@ -10,7 +10,7 @@ use clap::{Subcommand, ValueEnum};
 use sha2::{Digest as _, Sha256, Sha512};
 
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, text};
 
 const SALT_BYTES: usize = 16;
 /// Of RabbitMQ's hashes.
@@ -85,12 +85,8 @@ pub fn read() -> Result<String, Failure> {
         return rpassword::prompt_password_with_config("Password: ", prompt.build())
             .map_err(cannot);
     }
-    let mut line = String::new();
-    if std::io::stdin().read_line(&mut line).map_err(cannot)? == 0 {
-        let text = "there is no password on standard input";
-        return Err(Failure::Input(text.to_owned()));
-    }
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    let line = text::first_line(std::io::stdin().lock()).map_err(cannot)?;
+    line.ok_or_else(|| Failure::Input("there is no password on standard input".to_owned()))
 }
 
 fn hashed(full: [u8; SALT_BYTES], password: &str, algorithm: Algorithm) -> Result<String, Failure> {
