@@ -1,22 +1,27 @@
 //! Bindings, the default exchange's implicit ones among them: every queue under its own name.
 //!
-//! A binding is named by its two ends and its properties key (see [`properties_key`]). In a path that key stands percent-encoded once more; a client that
+//! A binding is named by its two ends and its properties key (see [`name_of`]). In a path that key stands percent-encoded once more; a client that
 //! forgets that is understood, too, where it is clear what it means.
 
 use crate::access::Access;
 use crate::error::Error;
 use crate::extract::{Body, Names, Parameters};
 use crate::listing::{Chosen, Fields, Listing, Rows, Text, aside, json};
-use crate::{CHUNK, Shared, arguments, change_for, check_name, exchange_name, exchanges, queues};
+use crate::{
+    CHUNK, Shared, arguments, change_for, check_name, exchange_name, exchanges, phash, queues,
+};
 use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::sync::Arc;
 use warren_model::Command;
 use warren_model::command::{Binding, Destination};
 use warren_node::Node;
+use warren_protocol::Table as FieldTable;
 use warren_routing::{BindingCopy, QueueView, Table, Walk, Wanted, properties_key};
 
 /// What is escaped in a properties key and in a path.
@@ -55,8 +60,15 @@ pub(crate) fn put_end(binding: &BindingCopy, fields: &mut impl Fields) {
     fields.put("routing_key", || String::from_utf8_lossy(&binding.key));
 }
 
+/// The properties key as RabbitMQ has it: the escaped routing key, and a hash of any arguments.
 fn name_of(binding: &BindingCopy) -> String {
-    properties_key(&binding.key, &binding.arguments)
+    let key = properties_key(&binding.key, &[]);
+    if binding.arguments.is_empty() {
+        return key;
+    }
+    let hash = phash::of_table(FieldTable::parse(&binding.arguments).unwrap_or_default());
+    let hash = URL_SAFE_NO_PAD.encode(hash.to_be_bytes());
+    format!("{}~{hash}", key.trim_end_matches('~'))
 }
 
 fn one(binding: BindingCopy) -> Response {
@@ -334,11 +346,15 @@ fn find(bindings: Vec<BindingCopy>, given: &str) -> Result<BindingCopy, Error> {
     let loosely = given.replace('+', " ");
     let mut alike = Vec::new();
     for binding in bindings {
-        let name = name_of(&binding);
-        if name == given {
+        // Tools may have kept the key that an earlier release gave them.
+        let names = [
+            name_of(&binding),
+            properties_key(&binding.key, &binding.arguments),
+        ];
+        if names.iter().any(|name| name == given) {
             return Ok(binding);
         }
-        if unescaped(&name) == loosely {
+        if names.iter().any(|name| unescaped(name) == loosely) {
             alike.push(binding);
         }
     }

@@ -162,25 +162,41 @@ pub(crate) async fn port_listener(
     })
 }
 
-/// Whether this node listens for a protocol, by any of the names that RabbitMQ has for it.
+/// Whether this node listens for all of some protocols, which are divided by commas.
 pub(crate) async fn protocol_listener(
     State(node): Shared,
-    Names(protocol): Names<String>,
+    Names(asked): Names<String>,
 ) -> Response {
-    let wanted = match protocol.to_ascii_lowercase().as_str() {
-        "amqp" | "amqp091" | "amqp0.9.1" | "amqp-0-9-1" | "amqp0-9-1" => "amqp",
-        "amqps" | "amqp/ssl" | "amqp091/ssl" => "amqp/ssl",
-        "management" | "http" => "http",
-        "https" | "https/web" => "https",
-        "clustering" => "clustering",
-        _ => "",
-    };
     let protocols: Vec<String> = own_listeners(&node).into_iter().map(|(p, _)| p).collect();
-    if protocols.iter().any(|known| known == wanted) {
-        return Json(json!({"status": "ok", "protocol": protocol})).into_response();
+    let is_missing = |name: &&str| !protocols.contains(&protocol_named(name));
+    let missing: Vec<&str> = asked.split(',').filter(is_missing).collect();
+    if missing.is_empty() {
+        let passed = json!({"status": "ok", "protocol": asked, "protocols": protocols});
+        return Json(passed).into_response();
     }
-    let more = json!({"missing": protocol, "protocols": protocols});
-    failed("No active listener", more)
+    // Callers from before there were lists ask for one name and read one.
+    let missing = if asked.contains(',') {
+        json!(missing)
+    } else {
+        json!(asked)
+    };
+    failed(
+        "No active listener",
+        json!({"missing": missing, "protocols": protocols}),
+    )
+}
+
+/// A listener's protocol, by any of the names that RabbitMQ has for it.
+fn protocol_named(name: &str) -> String {
+    match name.to_ascii_lowercase().as_str() {
+        "amqp091" | "amqp0.9.1" | "amqp-0-9-1" | "amqp0-9-1" | "amqp0_9_1" => "amqp",
+        "amqps" | "amqp091/ssl" => "amqp/ssl",
+        "management" | "management_ui" | "ui" | "http_api" | "http1" | "http1.1" => "http",
+        "https/web" => "https",
+        "cli" | "distribution" => "clustering",
+        other => other,
+    }
+    .to_owned()
 }
 
 /// Whether clients can use the virtual hosts on this node: all of them, or none.
@@ -267,13 +283,19 @@ pub(crate) async fn store_with_data(State(node): Shared) -> Response {
     check(data, reason)
 }
 
-/// Declares a queue, publishes to it and gets the message back, in a session of the user's.
+/// Declares a queue, publishes to it and gets the message back, in a session of the user's. For a
+/// user who may not do all that, it is enough that the session opens, as in RabbitMQ 4.
 pub(crate) async fn aliveness(
     State(node): Shared,
+    Extension(access): Extension<crate::access::Access>,
     Extension(login): Extension<crate::access::Login>,
     Names(vhost): Names<String>,
 ) -> Result<Json<Value>, Error> {
     let mut client = Client::open(&node, &login, &vhost).await?;
+    if !node.may_send_through(&access.name, &vhost, ALIVENESS_QUEUE) {
+        client.close().await;
+        return Ok(Json(json!({"status": "ok"})));
+    }
     client.declare(ALIVENESS_QUEUE).await?;
     let draft = warren_node::Draft {
         exchange: b"",

@@ -4,21 +4,21 @@
 //! `/metrics/per-object` tells queues apart. It is off unless the configuration says how many it may show, since each of them is a time series.
 //! Cost: one pass over this node's queues and connections for each scrape, and a look at the size of each file of its data.
 
+mod links;
+mod storage;
+
 use crate::error::Error;
 use crate::exposition::Exposition;
-use crate::listing::aside;
 use crate::{CHUNK, Shared};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use std::collections::BTreeMap;
-use std::fs::DirEntry;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use warren_model::{QueueId, ShardId};
-use warren_node::{
-    Counts, Detail, LaneTraffic, LinkStatus, MessageStats, Node, NodeInfo, QueueStats, ShardStatus,
-};
+use warren_node::{Counts, Detail, Intake, MessageStats, Node, NodeInfo, QueueStats, ShardStatus};
+
+const PROTOCOL: (&str, &str) = ("protocol", "amqp091");
 
 /// Message counters: ours, RabbitMQ's since 3.9 without prefix and suffix, the one that its channels have, and what it is.
 const MESSAGES: [(&str, &str, &str, &str); 11] = [
@@ -126,19 +126,19 @@ type Family<T, N> = (&'static str, &'static str, fn(&T) -> N);
 
 pub(crate) async fn aggregated(State(node): Shared) -> Response {
     let mut out = Exposition::default();
-    identity(&mut out, &node);
+    identity(&mut out, &node, "aggregated");
     clients(&mut out, &node).await;
     queues(&mut out, &node.own_queue_counts().await);
     table(&mut out, &node);
     group(&mut out, &node);
     commits(&mut out, &node);
     shards(&mut out, &node);
-    storage(&mut out, &node).await;
-    links(&mut out, &node);
+    storage::write(&mut out, &node).await;
+    links::write(&mut out, &node);
     out.into_response()
 }
 
-fn identity(out: &mut Exposition, node: &Node) {
+fn identity(out: &mut Exposition, node: &Node, endpoint: &str) {
     let cluster = node.metadata().status().cluster;
     let cluster = cluster.map_or(String::new(), |id| format!("{id:032x}"));
     let cluster_name = node.cluster_name();
@@ -146,6 +146,7 @@ fn identity(out: &mut Exposition, node: &Node) {
         ("rabbitmq_node", node.name()),
         ("rabbitmq_cluster", &cluster_name),
         ("rabbitmq_cluster_permanent_id", &cluster),
+        ("rabbitmq_endpoint", endpoint),
     ];
     let name = "rabbitmq_identity_info";
     out.family(name, "untyped", "Node and cluster");
@@ -182,6 +183,19 @@ async fn clients(out: &mut Exposition, node: &Arc<Node>) {
     let consumers: u64 = channels.iter().map(|c| u64::from(c.consumers)).sum();
     let name = "rabbitmq_channel_consumers";
     out.gauge(name, "Consumers of this node's channels", consumers);
+    global(
+        out,
+        "consumers",
+        "Consumers of this node's channels",
+        consumers,
+    );
+    let publishers = channels.iter().filter(|c| c.stats.contains_key("publish"));
+    global(
+        out,
+        "publishers",
+        "Open channels that have published",
+        publishers.count() as u64,
+    );
     let unacked: u64 = channels.iter().map(|c| c.unacked).sum();
     let name = "rabbitmq_channel_messages_unacked";
     out.gauge(name, "Messages that this node's channels hold", unacked);
@@ -193,6 +207,7 @@ async fn clients(out: &mut Exposition, node: &Arc<Node>) {
     let name = "rabbitmq_connection_outgoing_bytes_total";
     out.counter(name, "Bytes sent to clients", process.sent_bytes);
     messages(out, &process.stats);
+    intake(out, &node.intake());
     let name = "warren_queue_writes_denied_total";
     let help = "Queues that messages did not go to because their publishers may not write to them";
     out.counter(name, help, node.queue_writes_denied());
@@ -221,8 +236,14 @@ fn resources(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     let name = "rabbitmq_process_max_tcp_sockets";
     out.gauge(name, "Open sockets limit", process.fd_total);
     let name = "rabbitmq_resident_memory_limit_bytes";
-    let help = "Bytes of memory that messages may take before publishers are blocked";
-    out.gauge(name, help, process.queued_bytes_limit);
+    let help = "Size of the process at which its queues are full and publishers are blocked";
+    out.gauge(name, help, crate::nodes::memory_limit(process));
+    let help = "Time since the process started, under the name that dashboards list nodes by";
+    out.gauge(
+        "rabbitmq_erlang_uptime_seconds",
+        help,
+        process.uptime_ms / 1000,
+    );
     if let Some(free) = node.config().free_disk.as_ref().and_then(|disk| disk.ask()) {
         let name = "rabbitmq_disk_space_available_bytes";
         out.gauge(name, "Disk space available in bytes", free);
@@ -262,17 +283,55 @@ fn resources(out: &mut Exposition, node: &Node, process: &NodeInfo) {
 
 fn messages(out: &mut Exposition, stats: &MessageStats) {
     let of = |name: &str| stats.get(name).map_or(0, |rated| rated.total);
-    for (ours, global, channel, help) in MESSAGES {
-        let name = format!("rabbitmq_global_{global}");
-        out.family(&name, "counter", help);
-        out.sample(&name, &[("protocol", "amqp091")], of(ours));
+    for (ours, name, channel, help) in MESSAGES {
+        global(out, name, help, of(ours));
         out.counter(&format!("rabbitmq_{channel}"), help, of(ours));
     }
     let delivered = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
-    let name = "rabbitmq_global_messages_delivered_total";
-    out.family(name, "counter", "Messages delivered or got");
     let sum: u64 = delivered.iter().map(|name| of(name)).sum();
-    out.sample(name, &[("protocol", "amqp091")], sum);
+    global(
+        out,
+        "messages_delivered_total",
+        "Messages delivered or got",
+        sum,
+    );
+}
+
+fn intake(out: &mut Exposition, intake: &Intake) {
+    let help = "Messages published on channels in confirm mode";
+    global(
+        out,
+        "messages_received_confirm_total",
+        help,
+        intake.to_confirm,
+    );
+    let help = "Messages routed, once for each queue";
+    global(out, "messages_routed_total", help, intake.routed);
+    let name = "rabbitmq_message_size_bytes";
+    out.family(name, "histogram", "Sizes of the bodies that were published");
+    let bounds = Intake::SIZES.iter().map(|(_, spelt)| *spelt);
+    let mut count = 0;
+    for (bound, more) in bounds.chain(["+Inf"]).zip(intake.by_size) {
+        count += more;
+        out.sample(&format!("{name}_bucket"), &[PROTOCOL, ("le", bound)], count);
+    }
+    out.sample(&format!("{name}_sum"), &[PROTOCOL], intake.bytes);
+    out.sample(&format!("{name}_count"), &[PROTOCOL], count);
+}
+
+/// One of RabbitMQ's numbers by protocol.
+fn global(out: &mut Exposition, name: &str, help: &str, value: u64) {
+    let name = format!("rabbitmq_global_{name}");
+    out.family(&name, kind_of(&name), help);
+    out.sample(&name, &[PROTOCOL], value);
+}
+
+fn kind_of(name: &str) -> &'static str {
+    if name.ends_with("_total") {
+        "counter"
+    } else {
+        "gauge"
+    }
 }
 
 fn queues(out: &mut Exposition, counted: &BTreeMap<QueueId, (Counts, QueueStats)>) {
@@ -422,7 +481,8 @@ fn shards(out: &mut Exposition, node: &Node) {
     };
     let of_shard = |shard| node.shard_status(ShardId(shard));
     let groups: Vec<ShardStatus> = (0..all).filter_map(of_shard).collect();
-    let families: [Family<ShardStatus, u64>; 5] = [
+    let families: [Family<ShardStatus, u64>; 6] = [
+        ("rabbitmq_raft_term", "Terms", |s| s.term),
         ("rabbitmq_raft_term_total", "Terms", |s| s.term),
         (
             "rabbitmq_raft_log_snapshot_index",
@@ -446,12 +506,7 @@ fn shards(out: &mut Exposition, node: &Node) {
         ),
     ];
     for (name, help, of) in families {
-        let kind = if name.ends_with("_total") {
-            "counter"
-        } else {
-            "gauge"
-        };
-        out.family(name, kind, help);
+        out.family(name, kind_of(name), help);
         out.sample(name, &[], groups.iter().map(of).sum::<u64>());
     }
     let name = "warren_shard_groups";
@@ -471,203 +526,6 @@ fn shards(out: &mut Exposition, node: &Node) {
     );
 }
 
-/// What the storage has done, and what the files in the data folder take.
-async fn storage(out: &mut Exposition, node: &Node) {
-    let stats = node.storage_stats();
-    for (name, help, value) in [
-        (
-            "warren_log_writes_total",
-            "Writes to the Raft logs of this node's groups",
-            stats.log_calls,
-        ),
-        (
-            "warren_log_syncs_total",
-            "Syncs that those writes took: one for all that wait at a time",
-            stats.log_syncs,
-        ),
-        (
-            "warren_log_entries_total",
-            "Entries appended to the Raft logs",
-            stats.log_entries,
-        ),
-        (
-            "warren_log_bytes_total",
-            "Bytes of the entries appended to the Raft logs",
-            stats.log_bytes,
-        ),
-        (
-            "warren_log_disk_reads_total",
-            "Reads of the Raft logs that memory could not answer",
-            stats.log_reads_from_disk,
-        ),
-        (
-            "warren_state_writes_total",
-            "Writes to the state store: what is declared, and messages that have left the logs",
-            stats.state_writes,
-        ),
-    ] {
-        out.counter(name, help, value);
-    }
-    let Some(folder) = node.config().files.data_dir.clone() else {
-        return;
-    };
-    // Folders that cannot be read now are told at the next scrape.
-    let stored = aside(move || Stored::parts_of(folder.as_ref()).unwrap_or_default()).await;
-    let families: [Family<Stored, u64>; 2] = [
-        (
-            "warren_data_files",
-            "Files in the data folder's folders: raft-log has the segments of the Raft logs, and . stands for the state store",
-            |stored| stored.files,
-        ),
-        ("warren_data_bytes", "Bytes of those files", |stored| {
-            stored.bytes
-        }),
-    ];
-    for (name, help, of) in families {
-        out.family(name, "gauge", help);
-        for (part, stored) in &stored {
-            out.sample(name, &[("folder", part)], of(stored));
-        }
-    }
-}
-
-/// What files take.
-#[derive(Clone, Copy, Default)]
-struct Stored {
-    files: u64,
-    bytes: u64,
-}
-
-impl Stored {
-    /// What is in a folder (`.`) and in each folder within.
-    fn parts_of(folder: &Path) -> std::io::Result<BTreeMap<String, Self>> {
-        let mut parts = BTreeMap::new();
-        for entry in std::fs::read_dir(folder)? {
-            let entry = entry?;
-            let (part, stored) = if entry.file_type()?.is_dir() {
-                let name = entry.file_name().to_string_lossy().into_owned();
-                (name, Self::within(&entry.path())?)
-            } else {
-                (".".to_owned(), Self::of(&entry))
-            };
-            let sum: &mut Self = parts.entry(part).or_default();
-            sum.add(stored);
-        }
-        Ok(parts)
-    }
-
-    fn within(folder: &Path) -> std::io::Result<Self> {
-        let parts = Self::parts_of(folder)?.into_values();
-        Ok(parts.fold(Self::default(), |mut sum, part| {
-            sum.add(part);
-            sum
-        }))
-    }
-
-    /// Of a file; nothing if it is gone by now.
-    fn of(file: &DirEntry) -> Self {
-        file.metadata().map_or(Self::default(), |known| Self {
-            files: 1,
-            bytes: known.len(),
-        })
-    }
-
-    fn add(&mut self, more: Self) {
-        self.files += more.files;
-        self.bytes += more.bytes;
-    }
-}
-
-fn links(out: &mut Exposition, node: &Node) {
-    let links = node.links();
-    out.gauge("warren_links", "Links to other nodes", links.len());
-    if links.is_empty() {
-        return;
-    }
-    let gauges: [Family<LinkStatus, f64>; 3] = [
-        (
-            "warren_link_rtt_seconds",
-            "Round trip as QUIC estimates it",
-            |link| link.rtt.as_secs_f64(),
-        ),
-        (
-            "warren_link_queued_bytes",
-            "Bytes that wait to be written to the peer",
-            |link| link.queued_bytes as f64,
-        ),
-        (
-            "warren_link_age_seconds",
-            "Since when the link is up",
-            |link| link.age.as_secs_f64(),
-        ),
-    ];
-    for (name, help, of) in gauges {
-        out.family(name, "gauge", help);
-        for link in &links {
-            out.sample(name, &[("peer", &link.peer)], of(link));
-        }
-    }
-    let counters: [Family<LinkStatus, u64>; 3] = [
-        (
-            "warren_link_datagrams_received_bytes_total",
-            "Bytes of datagrams from the peer: frames, and what QUIC adds",
-            |link| link.received_bytes,
-        ),
-        (
-            "warren_link_datagrams_sent_bytes_total",
-            "Bytes of datagrams to the peer: frames, and what QUIC adds",
-            |link| link.sent_bytes,
-        ),
-        (
-            "warren_link_lost_packets_total",
-            "Packets to the peer that were lost and sent again",
-            |link| link.lost_packets,
-        ),
-    ];
-    for (name, help, of) in counters {
-        out.family(name, "counter", help);
-        for link in &links {
-            out.sample(name, &[("peer", &link.peer)], of(link));
-        }
-    }
-    lanes(out, &links);
-}
-
-/// What went over each link by class of traffic.
-fn lanes(out: &mut Exposition, links: &[LinkStatus]) {
-    let families: [Family<LaneTraffic, u64>; 4] = [
-        (
-            "warren_link_received_frames_total",
-            "Frames from the peer, by class of traffic",
-            |lane| lane.received.frames,
-        ),
-        (
-            "warren_link_received_bytes_total",
-            "Bytes of those frames",
-            |lane| lane.received.bytes,
-        ),
-        (
-            "warren_link_sent_frames_total",
-            "Frames to the peer, by class of traffic",
-            |lane| lane.sent.frames,
-        ),
-        (
-            "warren_link_sent_bytes_total",
-            "Bytes of those frames",
-            |lane| lane.sent.bytes,
-        ),
-    ];
-    for (name, help, of) in families {
-        out.family(name, "counter", help);
-        for link in links {
-            for lane in &link.lanes {
-                let labels = [("peer", link.peer.as_str()), ("class", lane.lane.name())];
-                out.sample(name, &labels, of(lane));
-            }
-        }
-    }
-}
-
 /// This node's queues one by one, as many as the configuration allows.
 pub(crate) async fn per_object(State(node): Shared) -> Result<Response, Error> {
     let most = node.config().settings.metrics_objects_max;
@@ -677,8 +535,12 @@ pub(crate) async fn per_object(State(node): Shared) -> Result<Response, Error> {
         ));
     }
     let counted = node.own_queue_counts().await;
+    let unused = unused_queues(&node, |id| counted.contains_key(id)).await;
     let mut named: Vec<(String, String, Counts, QueueStats)> = Vec::new();
-    let all: Vec<_> = counted.iter().take(most).collect();
+    // Queues in use come first where not all may be shown.
+    let nothing = Default::default();
+    let all = counted.iter().chain(unused.iter().map(|id| (id, &nothing)));
+    let all: Vec<_> = all.take(most).collect();
     for chunk in all.chunks(CHUNK) {
         let table = node.metadata().table().read();
         named.extend(chunk.iter().filter_map(|(id, (counts, stats))| {
@@ -687,7 +549,7 @@ pub(crate) async fn per_object(State(node): Shared) -> Result<Response, Error> {
         }));
     }
     let mut out = Exposition::default();
-    identity(&mut out, &node);
+    identity(&mut out, &node, "per-object");
     let gauges: [Family<Counts, u64>; 5] = [
         (
             "rabbitmq_queue_messages_ready",
@@ -745,8 +607,27 @@ pub(crate) async fn per_object(State(node): Shared) -> Result<Response, Error> {
             out.sample(name, &[("vhost", vhost), ("queue", queue)], total);
         }
     }
-    let left_out = counted.len().saturating_sub(most);
+    let left_out = (counted.len() + unused.len()).saturating_sub(most);
     let name = "warren_metrics_objects_left_out";
     out.gauge(name, "Queues beyond http.metrics_objects_max", left_out);
     Ok(out.into_response())
+}
+
+/// This node's queues of which its lanes know nothing, since nobody has used them.
+async fn unused_queues(node: &Node, is_used: impl Fn(&QueueId) -> bool + Sync) -> Vec<QueueId> {
+    let (ownership, vhosts) = {
+        let table = node.metadata().table().read();
+        let vhosts: Vec<String> = table.vhosts().map(str::to_owned).collect();
+        (node.ownership(&table), vhosts)
+    };
+    let mut unused = Vec::new();
+    for vhost in &vhosts {
+        let look = |queue: &warren_routing::QueueView<'_>| {
+            if ownership.of_place(queue.place) == Some(node.id()) && !is_used(&queue.id) {
+                unused.push(queue.id);
+            }
+        };
+        crate::queues::for_each(node, vhost, look).await;
+    }
+    unused
 }

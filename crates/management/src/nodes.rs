@@ -240,7 +240,7 @@ fn of_process(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value {
 
 /// How large the process is when its queues are full and publishers are blocked: what its size is to
 /// be compared with.
-fn memory_limit(process: &NodeInfo) -> u64 {
+pub(crate) fn memory_limit(process: &NodeInfo) -> u64 {
     let others = process.memory_used.saturating_sub(process.queued_bytes);
     others.saturating_add(process.queued_bytes_limit)
 }

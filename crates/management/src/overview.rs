@@ -2,13 +2,14 @@
 
 use crate::access::Access;
 use crate::error::Error;
-use crate::extract::{Body, Parameters};
-use crate::listing::Listing;
+use crate::extract::Body;
+use crate::growth::{Growth, Object};
 use crate::{CHUNK, PEERS_DEADLINE, Shared, change, check_name, connections, nodes, stats};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use warren_model::Command;
 use warren_node::{CLUSTER_NAME, MessageStats, NodeInfo, Observed, add_stats};
 use warren_routing::{NodeRecord, Table};
@@ -16,10 +17,9 @@ use warren_routing::{NodeRecord, Table};
 /// What there is, as far as the user may see it. Totals of messages are those of the owners that answered; the others are named.
 pub(crate) async fn overview(
     State(node): Shared,
+    Extension(growth): Extension<Growth>,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
-) -> Result<Json<Value>, Error> {
-    let listing = Listing::new(&parameters)?;
+) -> Json<Value> {
     let (counts, observed, (connections, channels)) = tokio::join!(
         node.queue_counts(None, PEERS_DEADLINE),
         node.processes(PEERS_DEADLINE),
@@ -79,12 +79,16 @@ pub(crate) async fn overview(
         "queue_totals": {"messages": ready + unacked, "messages_ready": ready, "messages_unacknowledged": unacked},
         "silent_nodes": silent.collect::<Vec<_>>(),
     });
+    let seen = Object::Overview(access.name.clone());
+    for (field, details) in growth.details(seen, [ready, unacked], Instant::now()) {
+        overview["queue_totals"][field] = json!(details);
+    }
     if access.is_monitor() {
         let (listeners, contexts) = addresses(&table, &observed);
         overview["listeners"] = listeners.into();
         overview["contexts"] = contexts.into();
     }
-    Ok(Json(listing.narrowed(overview)))
+    Json(overview)
 }
 
 /// Where the nodes listen that answer, and where their HTTP APIs are.

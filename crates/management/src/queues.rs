@@ -8,6 +8,7 @@ use crate::access::{Access, Login};
 use crate::amqp::Client;
 use crate::error::Error;
 use crate::extract::{Body, Names, Parameters};
+use crate::growth::{self, Growth, Object};
 use crate::listing::{Chosen, Fields, Listing, Rows, Text, json};
 use crate::{
     CHANGE_DEADLINE, CHUNK, PEERS_DEADLINE, Shared, arguments, change_for, check_name, connections,
@@ -29,23 +30,26 @@ const POLICIES: [&str; 3] = ["policy", "operator_policy", "effective_policy_defi
 
 pub(crate) async fn list_all(
     State(node): Shared,
+    Extension(growth): Extension<Growth>,
     Extension(access): Extension<Access>,
     parameters: Parameters,
 ) -> Result<Response, Error> {
-    listed(&node, &access, None, &parameters).await
+    listed(&node, growth, &access, None, &parameters).await
 }
 
 pub(crate) async fn list(
     State(node): Shared,
+    Extension(growth): Extension<Growth>,
     Extension(access): Extension<Access>,
     Names(vhost): Names<String>,
     parameters: Parameters,
 ) -> Result<Response, Error> {
-    listed(&node, &access, Some(&vhost), &parameters).await
+    listed(&node, growth, &access, Some(&vhost), &parameters).await
 }
 
 async fn listed(
     node: &Arc<Node>,
+    growth: Growth,
     access: &Access,
     vhost: Option<&str>,
     parameters: &Parameters,
@@ -58,7 +62,7 @@ async fn listed(
         let choose = |queue: &QueueView<'_>| chosen.add(queue.id, listing.fits(queue.name));
         for_each(node, vhost, choose).await;
     }
-    let mut queues = Queues::uncounted(node);
+    let mut queues = Queues::uncounted(node, growth);
     if !listing.sorted_by().is_empty() {
         let detail = detail.enough_for(listing.sorted_by());
         queues = queues.counted(&chosen.items, detail).await;
@@ -146,6 +150,8 @@ struct Queues {
     node: Arc<Node>,
     detail: Detail,
     counts: QueueCounts,
+    growth: Growth,
+    asked: Instant,
 }
 
 impl Rows for Queues {
@@ -165,9 +171,11 @@ impl Rows for Queues {
 
 impl Queues {
     /// Nobody has been asked yet.
-    fn uncounted(node: &Arc<Node>) -> Self {
+    fn uncounted(node: &Arc<Node>, growth: Growth) -> Self {
         Self {
             node: node.clone(),
+            growth,
+            asked: Instant::now(),
             detail: Detail::Nothing,
             counts: QueueCounts::default(),
         }
@@ -226,6 +234,23 @@ impl Queues {
         if runs && self.detail != Detail::Nothing {
             self.put_numbers(queue.id, fields);
         }
+        if runs && self.detail == Detail::All {
+            self.put_growth(queue.id, fields);
+        }
+    }
+
+    fn put_growth(&self, queue: QueueId, fields: &mut impl Fields) {
+        if !growth::FIELDS.iter().any(|field| fields.wants(field)) {
+            return;
+        }
+        let counted = self.counts.queues.get(&queue);
+        let lengths = counted.map_or([0; 2], |(counts, ..)| [counts.ready, counts.unacked]);
+        for (field, details) in self
+            .growth
+            .details(Object::Queue(queue), lengths, self.asked)
+        {
+            fields.put(field, || details);
+        }
     }
 
     /// Where the queue's replicas are, and which of them run.
@@ -266,6 +291,7 @@ fn names<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> Vec<&'a str> {
 
 pub(crate) async fn get(
     State(node): Shared,
+    Extension(growth): Extension<Growth>,
     Names((vhost, name)): Names<(String, String)>,
 ) -> Result<Response, Error> {
     let id = {
@@ -273,7 +299,9 @@ pub(crate) async fn get(
         let queue = table.queue(&vhost, &name);
         queue.ok_or_else(|| none(&vhost, &name))?.id
     };
-    let queues = Queues::uncounted(&node).counted(&[id], Detail::All).await;
+    let queues = Queues::uncounted(&node, growth)
+        .counted(&[id], Detail::All)
+        .await;
     let consumers = connections::consumers_of_queue(&node, id).await;
     let mut text = Text::default();
     queues.describe(&[id], &mut text);

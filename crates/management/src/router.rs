@@ -2,8 +2,10 @@
 //! rights, a table that is current.
 
 use crate::bounds::{self, Bounds};
+use crate::columns;
 use crate::definitions::{export, import};
 use crate::error::Error;
+use crate::growth::Growth;
 use crate::{
     PEERS_DEADLINE, bindings, checks, connections, diff, exchanges, globals, limits, log, logins,
     majorities, membership, messages, metrics, nodes, openapi, overview, page, parameters,
@@ -42,6 +44,7 @@ pub fn router(node: Arc<Node>) -> Router {
         ));
     let quick = guarded(&node, own().merge(clients()), Needs::Nothing)
         .merge(guarded(&node, shared, Needs::CurrentTable))
+        .route_layer(from_fn(columns::narrow))
         .layer(from_fn_with_state(REQUEST_DEADLINE, deadline));
     let exports = guarded(&node, exports, Needs::CurrentTable)
         .layer(from_fn_with_state(DEFINITIONS_DEADLINE, deadline));
@@ -53,6 +56,7 @@ pub fn router(node: Arc<Node>) -> Router {
         .method_not_allowed_fallback(|| async { Error::no_such_method() })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(Extension(bounds))
+        .layer(Extension(Growth::default()))
         .layer(from_fn(spans::of_request))
         .with_state(node)
 }

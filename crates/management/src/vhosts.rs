@@ -3,6 +3,7 @@
 use crate::access::Access;
 use crate::error::Error;
 use crate::extract::{Body, Names, Parameters};
+use crate::growth::{Growth, Object};
 use crate::nodes::named;
 use crate::{PEERS_DEADLINE, Shared, change, check_name, listing, stats, users};
 use axum::extract::State;
@@ -11,6 +12,7 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::time::Instant;
 use warren_model::Command;
 use warren_model::command::{ParameterKey, Permission, VhostDetails};
 use warren_node::{Node, Observed, VhostTotals};
@@ -79,12 +81,17 @@ fn described(table: &Table, name: &str) -> Value {
 struct Contents {
     totals: BTreeMap<String, VhostTotals>,
     observed: Observed<()>,
+    growth: Growth,
 }
 
 impl Contents {
-    async fn ask(node: &Arc<Node>) -> Self {
+    async fn ask(node: &Arc<Node>, growth: Growth) -> Self {
         let (totals, observed) = node.vhost_totals(PEERS_DEADLINE).await;
-        Self { totals, observed }
+        Self {
+            totals,
+            observed,
+            growth,
+        }
     }
 
     /// A virtual host with what is in it. Each node that runs has all of them.
@@ -101,6 +108,10 @@ impl Contents {
             row.insert("messages".into(), json!(totals.ready + totals.unacked));
             row.insert("messages_ready".into(), json!(totals.ready));
             row.insert("messages_unacknowledged".into(), json!(totals.unacked));
+            let (vhost, lengths) = (Object::Vhost(name.into()), [totals.ready, totals.unacked]);
+            for (field, details) in self.growth.details(vhost, lengths, Instant::now()) {
+                row.insert(field.into(), json!(details));
+            }
             row.insert("message_stats".into(), stats::described(&totals.stats));
             stats::put(row, "recv_oct", totals.received);
             stats::put(row, "send_oct", totals.sent);
@@ -164,10 +175,11 @@ pub(crate) fn details(body: &Body, before: VhostDetails) -> Result<Option<VhostD
 
 pub(crate) async fn list(
     State(node): Shared,
+    Extension(growth): Extension<Growth>,
     Extension(access): Extension<Access>,
     parameters: Parameters,
 ) -> Result<Json<Value>, Error> {
-    let contents = Contents::ask(&node).await;
+    let contents = Contents::ask(&node, growth).await;
     listing::of_table(&node, &parameters, |table| {
         let vhosts = access.known_vhosts(table);
         let rows = vhosts.iter().map(|name| contents.described(table, name));
@@ -177,9 +189,10 @@ pub(crate) async fn list(
 
 pub(crate) async fn get(
     State(node): Shared,
+    Extension(growth): Extension<Growth>,
     Names(name): Names<String>,
 ) -> Result<Json<Value>, Error> {
-    let contents = Contents::ask(&node).await;
+    let contents = Contents::ask(&node, growth).await;
     let table = node.metadata().table().read();
     if !table.vhost_exists(&name) {
         return Err(Error::no_vhost(&name));

@@ -18,6 +18,7 @@ use crate::churn::Churn;
 use crate::config::{Config, Settings};
 use crate::connection::Inbox;
 use crate::denials::Denials;
+use crate::intake::Intake;
 use crate::latency::{CommitLatency, Latency};
 use crate::leaders::{Leader, Leaders, Reattaching};
 use crate::limits::InUse;
@@ -130,6 +131,7 @@ pub struct Node {
     denials: Denials,
     /// What clients publish to exchanges.
     traffic: Traffic,
+    intake: Mutex<Intake>,
     logins: Logins,
     in_use: InUse,
     certificates: RwLock<Vec<Certificate>>,
@@ -221,6 +223,7 @@ impl Node {
             login_counts: LoginCounts::default(),
             denials: Denials::default(),
             traffic: Traffic::default(),
+            intake: Mutex::default(),
             logins: Logins::new(login_key),
             in_use: InUse::default(),
             certificates: RwLock::default(),
@@ -431,6 +434,15 @@ impl Node {
     /// How long changes that clients asked of this node took until they were made, and entries of the shards that it leads until it applied them.
     pub fn commit_latency(&self) -> (Latency, Latency) {
         (self.commits.metadata.read(), self.commits.shards.read())
+    }
+
+    /// Totals of all that this node's clients have published.
+    pub fn intake(&self) -> Intake {
+        *self.intake.lock()
+    }
+
+    pub(crate) fn count_intake(&self, more: Intake) {
+        *self.intake.lock() += more;
     }
 
     /// A client did something with messages.

@@ -315,6 +315,17 @@ impl Node {
             && !Permissions::default().allow(table, user, vhost, Access::Write, queue)
     }
 
+    /// Whether a user may declare a queue, publish to it by its name, and read from it.
+    pub fn may_send_through(&self, user: &str, vhost: &str, queue: &str) -> bool {
+        let table = self.metadata().table().read();
+        let may = |access| Permissions::default().allow(&table, user, vhost, access, queue);
+        let publish = self.check_publish(&table, user, vhost, "", queue.as_bytes());
+        may(Access::Configure)
+            && may(Access::Read)
+            && publish.is_ok()
+            && !self.leaves_out(&table, user, vhost, queue)
+    }
+
     /// Refuses (403) a change of exchanges, queues or bindings that a user may not make over AMQP. Whether the user may see the virtual host is not asked here.
     pub fn check_change(&self, user: &str, command: &Command) -> Result<(), Refusal> {
         let table = self.metadata().table().read();

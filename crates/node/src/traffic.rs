@@ -4,6 +4,7 @@
 //! to, not with those that it passes after that. An exchange's counts end with it: a new one of the same name begins anew.
 //! Cost: two additions a message; a lock for each exchange and turn; a few hundred bytes for each exchange that was ever published to.
 
+use crate::intake::Intake;
 use crate::meter::{MessageStats, Meter, rated};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
@@ -129,6 +130,8 @@ pub(crate) struct Passing {
     numbers: HashMap<Box<[u8]>, u32>,
     /// Those with counts that are not in their accounts yet.
     counted: Vec<u32>,
+    /// Not in the node's totals yet.
+    pub(crate) intake: Intake,
 }
 
 impl Passing {

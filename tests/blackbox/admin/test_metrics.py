@@ -145,3 +145,29 @@ def test_links_and_storage_are_counted(cluster, eventually):
         sent = now[0][f"warren_link_sent_bytes_total{out}"]
         assert now[0][f'warren_link_datagrams_sent_bytes_total{{peer="{peer}"}}'] > sent > 0
         eventually(lambda: scrape(node)[f"warren_link_received_bytes_total{back}"] >= sent, f"{peer} has got what was sent")
+
+
+def test_publishers_consumers_and_sizes_are_counted(cluster, eventually):
+    node = cluster[1]
+    eventually(lambda: node.get("connections").json == [], "no connection is left of earlier tests")
+    before = scrape(node)
+    connection = node.connect()
+    publishing, consuming = connection.channel(), connection.channel()
+    for name in ("sized-a", "sized-b"):
+        consuming.queue_declare(name, exclusive=True)
+        consuming.queue_bind(name, "amq.direct", "sized")
+        consuming.basic_consume(name, lambda *_: None)
+    for size in (100, 101, 5000):
+        publishing.basic_publish("amq.direct", "sized", b"x" * size)
+    totals = {"global_publishers": 1, "global_consumers": 2, "global_messages_routed_total": 6, "global_messages_received_confirm_total": 0,
+              "message_size_bytes_sum": 5201, "message_size_bytes_count": 3}
+    expected = {f'rabbitmq_{name}{{protocol="amqp091"}}': value for name, value in totals.items()}
+    for bound, count in (("100.0", 1), ("1000.0", 2), ("10000.0", 3), ("+Inf", 3)):
+        expected[f'rabbitmq_message_size_bytes_bucket{{protocol="amqp091",le="{bound}"}}'] = count
+
+    def counted():
+        now = scrape(node)
+        assert {name: now[name] - before[name] for name in expected} == expected
+        return True
+
+    eventually(counted, "all is counted")

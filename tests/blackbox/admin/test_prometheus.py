@@ -25,6 +25,8 @@ rabbitmq_channel_messages_redelivered_total rabbitmq_channel_messages_acked_tota
 rabbitmq_global_messages_received_total rabbitmq_global_messages_confirmed_total rabbitmq_global_messages_delivered_total
 rabbitmq_resident_memory_limit_bytes rabbitmq_process_resident_memory_bytes rabbitmq_disk_space_available_bytes rabbitmq_disk_space_available_limit_bytes
 rabbitmq_process_max_fds rabbitmq_process_open_fds rabbitmq_process_max_tcp_sockets rabbitmq_process_open_tcp_sockets
+rabbitmq_global_publishers rabbitmq_global_consumers rabbitmq_global_messages_routed_total rabbitmq_global_messages_received_confirm_total
+rabbitmq_message_size_bytes_sum rabbitmq_message_size_bytes_count rabbitmq_message_size_bytes_bucket{le="1e+06"} rabbitmq_erlang_uptime_seconds rabbitmq_raft_term
 rabbitmq_raft_term_total rabbitmq_raft_log_last_applied_index rabbitmq_raft_log_commit_index rabbitmq_raft_log_last_written_index rabbitmq_raft_log_snapshot_index""".split()
 
 
@@ -96,7 +98,7 @@ def test_dashboards_and_alerts(cluster, prometheus, eventually):
     channel.basic_get("prom")
 
     for name in RABBITMQ:
-        joined = f'sum({name} * on(instance) group_left(rabbitmq_cluster) rabbitmq_identity_info{{rabbitmq_cluster="admin", namespace=""}})'
+        joined = f'sum({name} * on(instance) group_left(rabbitmq_cluster) rabbitmq_identity_info{{rabbitmq_cluster="admin", namespace="", rabbitmq_endpoint="aggregated"}})'
         assert eventually(lambda: prometheus.query(joined), f"{name} has a value", 10)
     published = 'sum(rabbitmq_channel_messages_published_total * on(instance) group_left(rabbitmq_cluster) rabbitmq_identity_info{rabbitmq_cluster="admin"})'
     told = sum(int(re.search(r"^rabbitmq_channel_messages_published_total (\d+)$", node.get("/metrics", user=None).body.decode(), re.M)[1]) for node in cluster.nodes)

@@ -75,6 +75,12 @@ pub(crate) fn right(method: &Method, path: &str) -> Option<Right> {
     found.map(|known| known.right)
 }
 
+/// Whether a GET of one of the router's paths answers with a single object.
+pub(crate) fn shows_one(path: &str) -> bool {
+    let mut of_path = OPERATIONS.iter().filter(|known| known.path == path);
+    of_path.any(|known| known.method == "get" && matches!(known.answer, Answer::One(_)))
+}
+
 const fn get(path: &'static str, right: Right, what: &'static str, answer: Answer) -> Operation {
     Operation {
         method: "get",
@@ -211,7 +217,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get("/api/health/checks/local-alarms", User, "Whether publishers are blocked on this node", Check),
     get("/api/health/checks/certificate-expiration/{within}/{unit}", User, "Whether a certificate of this node expires within a time", Check),
     get("/api/health/checks/port-listener/{port}", User, "Whether this node listens at a port", Check),
-    get("/api/health/checks/protocol-listener/{protocol}", User, "Whether this node listens for a protocol", Check),
+    get("/api/health/checks/protocol-listener/{protocol}", User, "Whether this node listens for protocols, divided by commas", Check),
     get("/api/health/checks/virtual-hosts", User, "Whether clients can use the virtual hosts on this node", Check),
     get("/api/health/checks/node-is-quorum-critical", User, "Whether the cluster or any queue would lose its majority without this node", Check),
     get("/api/health/checks/node-is-mirror-sync-critical", User, "There are no mirrored queues: always passes", Check),
@@ -227,7 +233,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get("/api/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}/pattern/{pattern}", VhostOrMonitor, "Whether those of a virtual host have whose names fit", Check),
     get("/api/healthchecks/node", User, "Whether this node serves clients and has no alarm", Check),
     get("/api/healthchecks/node/{node}", User, "The same of any node", Check),
-    get("/api/aliveness-test/{vhost}", Vhost, "Declares a queue, publishes to it and gets the message back", One("Passed")),
+    get("/api/aliveness-test/{vhost}", Vhost, "Opens a channel, and sends a message through a queue if the user may", One("Passed")),
     get("/metrics", Everybody, "This node's numbers for Prometheus", Metrics),
     get("/metrics/per-object", Everybody, "This node's queues one by one, as many as http.metrics_objects_max allows", Metrics),
 

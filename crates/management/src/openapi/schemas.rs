@@ -53,10 +53,6 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
             .collect();
     }
     match (operation.method, operation.path) {
-        ("get", "/api/overview") => vec![text(
-            "columns",
-            "Fields to answer, divided by commas; a.b is b within a",
-        )],
         ("delete", "/api/queues/{vhost}/{queue}") => vec![
             flag("if-empty", "Only if it has no messages"),
             flag("if-unused", "Only if it has no consumers"),
@@ -108,6 +104,10 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
                 ),
             ]
         }
+        ("get", _) if matches!(operation.answer, Answer::One(_)) => vec![text(
+            "columns",
+            "Fields to answer, divided by commas; a.b is b within a",
+        )],
         _ => Vec::new(),
     }
 }

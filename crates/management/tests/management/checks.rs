@@ -47,7 +47,7 @@ async fn a_healthy_node_passes_all_and_only_for_who_may_ask() {
         let (status, ..) = api.send(Method::POST, &path, "").await;
         assert_eq!(status, 405, "{check}");
     }
-    for protocol in ["amqp091", "AMQP", "http", "clustering"] {
+    for protocol in ["amqp091", "AMQP", "http", "clustering", "amqp,ui"] {
         let (status, body) = api
             .try_get(&format!("health/checks/protocol-listener/{protocol}"))
             .await;
@@ -77,6 +77,8 @@ async fn what_is_not_there_fails_and_nonsense_is_refused() {
             .await;
         assert_eq!((status, &body["missing"]), (503, &json!(protocol)));
     }
+    let (status, body) = check("protocol-listener/mqtt,amqp,stomp").await;
+    assert_eq!((status, &body["missing"]), (503, &json!(["mqtt", "stomp"])));
     for bad in [
         "port-listener/amqp",
         "port-listener/70000",
@@ -164,6 +166,16 @@ async fn the_aliveness_test_sends_a_message_through() {
         api.user("m", "p").try_get("aliveness-test/%2F").await.0,
         404
     );
+    for lacking in ["configure", "write", "read"] {
+        let mut permissions = json!({"configure": ".*", "write": ".*", "read": ".*"});
+        permissions[lacking] = json!("^$");
+        assert!(api.put("permissions/%2F/m", permissions).await < 300);
+        assert_eq!(
+            api.user("m", "p").get("aliveness-test/%2F").await["status"],
+            "ok"
+        );
+    }
+    assert_eq!(api.get("queues/%2F/aliveness-test").await["messages"], 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -237,3 +237,66 @@ async fn a_user_may_come_with_permissions() {
     assert_eq!(api.put("users/bob", user("none", "")).await, 404);
     assert_eq!(api.try_get("users/bob").await.0, 404, "nothing is made");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_objects_show_the_columns_that_are_asked_for() {
+    let api = ready().await;
+    assert_eq!(api.put("queues/%2F/q", json!({})).await, 201);
+    for (path, name) in [
+        ("queues/%2F/q", "q"),
+        ("exchanges/%2F/amq.topic", "amq.topic"),
+        ("vhosts/%2F", "/"),
+        ("users/guest", "guest"),
+        ("nodes/node1", "node1"),
+    ] {
+        assert_eq!(
+            api.get(&format!("{path}?columns=name,none")).await,
+            json!({"name": name})
+        );
+    }
+    let (status, refusal) = api.try_get("users/none?columns=name").await;
+    assert_eq!((status, refusal["reason"].is_string()), (404, true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lengths_have_rates() {
+    let api = ready().await;
+    assert_eq!(api.put("queues/%2F/q", json!({})).await, 201);
+    let growing = async || {
+        let totals = api.get("overview").await["queue_totals"].take();
+        let all = [
+            api.get("queues/%2F/q").await,
+            api.get("vhosts/%2F").await,
+            totals,
+        ];
+        all.map(|object| {
+            ["messages", "messages_ready", "messages_unacknowledged"]
+                .map(|name| object[format!("{name}_details")]["rate"].as_f64().unwrap() > 0.0)
+        })
+    };
+    assert_eq!(growing().await, [[false; 3]; 3]);
+    let message =
+        json!({"properties": {}, "routing_key": "q", "payload": "x", "payload_encoding": "string"});
+    assert_eq!(
+        api.post("exchanges/%2F/amq.default/publish", message)
+            .await
+            .0,
+        200
+    );
+    assert_eq!(growing().await, [[true, true, false]; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_binding_is_found_by_rabbitmqs_key_and_by_that_of_earlier_releases() {
+    let api = ready().await;
+    let ends = "bindings/%2F/e/amq.headers/e/amq.topic";
+    let binding = json!({"routing_key": "k", "arguments": {"a": "b"}});
+    assert_eq!(api.post(ends, binding).await.0, 201);
+    let earlier = warren_routing::properties_key(b"k", b"\x01aS\0\0\0\x01b");
+    for key in ["k~KCO9yA", &earlier] {
+        assert_eq!(
+            api.get(&format!("{ends}/{key}")).await["properties_key"],
+            "k~KCO9yA"
+        );
+    }
+}

@@ -82,6 +82,14 @@ async fn a_node_tells_its_numbers_to_everybody() {
             3.0,
         ),
         ("rabbitmq_channel_messages_published_total", 3.0),
+        (
+            "rabbitmq_global_messages_routed_total{protocol=\"amqp091\"}",
+            2.0,
+        ),
+        (
+            "rabbitmq_global_messages_received_confirm_total{protocol=\"amqp091\"}",
+            3.0,
+        ),
         ("rabbitmq_channel_messages_unroutable_returned_total", 1.0),
         ("rabbitmq_queue_messages_ready", 2.0),
         ("rabbitmq_queue_messages", 2.0),
@@ -103,6 +111,11 @@ async fn a_node_tells_its_numbers_to_everybody() {
     assert!(found["rabbitmq_connection_incoming_bytes_total"] > 500.0);
     assert!(found["rabbitmq_process_resident_memory_bytes"] > 1e6);
     assert!(found["rabbitmq_process_max_tcp_sockets"] > 100.0);
+    assert_eq!(
+        found["rabbitmq_raft_term"],
+        found["rabbitmq_raft_term_total"]
+    );
+    assert!(found["rabbitmq_resident_memory_limit_bytes"] > found["warren_queued_bytes_limit"]);
     // Each group has elected its leader, and written that it did.
     assert!(found["rabbitmq_raft_term_total"] >= 8.0);
     assert!(found["rabbitmq_raft_log_last_written_index"] >= 8.0);
@@ -128,6 +141,16 @@ async fn single_queues_are_told_if_that_is_asked_for_and_not_too_many() {
         ..Settings::default()
     };
     let api = ready_with(settings).await;
+    assert_eq!(
+        api.put("queues/%2F/unused", json!({"durable": true})).await,
+        201
+    );
+    let found = samples(&api.text("/metrics/per-object").await);
+    assert_eq!(
+        found["rabbitmq_queue_messages{vhost=\"/\",queue=\"unused\"}"],
+        0.0
+    );
+    assert_eq!(api.delete("queues/%2F/unused").await, 204);
     for name in ["a\"b", "c", "d"] {
         let path = format!("queues/%2F/{}", name.replace('"', "%22"));
         assert_eq!(api.put(&path, json!({"durable": true})).await, 201);

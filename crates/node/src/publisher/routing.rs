@@ -36,6 +36,7 @@ impl Publisher {
         tag: Option<Tag>,
     ) -> Result<u32, Refusal> {
         self.with_way(author, draft, |publisher, draft, hops, copies| {
+            publisher.passing.intake.to_confirm += u64::from(tag.is_some());
             publisher.dispatch(author.vhost, draft, hops, copies, tag)
         })
     }
@@ -104,6 +105,8 @@ impl Publisher {
 
     /// Tells the node what was published to exchanges since the last time.
     pub(crate) fn count_traffic(&mut self, at: Instant) {
+        self.node
+            .count_intake(std::mem::take(&mut self.passing.intake));
         if !self.passing.flush(at) {
             self.cache = RouteCache::default();
         }
@@ -130,6 +133,9 @@ impl Publisher {
         let hops = known.hops.into();
         self.node.denials().count(known.denied);
         self.passing.count(known.number, known.hops.len());
+        self.passing
+            .intake
+            .count(draft.body.len(), known.hops.len());
         Ok(hops)
     }
 
@@ -185,6 +191,7 @@ impl Publisher {
         }
         node.denials().count(denied);
         self.passing.count(number, hops.len());
+        self.passing.intake.count(draft.body.len(), hops.len());
         Ok(hops)
     }
 

@@ -1,0 +1,39 @@
+//! `columns` on single objects: the same for all routes that answer with one. Lists choose their
+//! columns themselves, so that they need not find out what nobody asks for.
+
+use crate::error::Error;
+use crate::extract::Parameters;
+use crate::listing::Listing;
+use crate::openapi::operations;
+use axum::body::to_bytes;
+use axum::extract::{MatchedPath, Request};
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::Response;
+
+/// Leaves the fields of an answer that are asked for.
+pub(crate) async fn narrow(
+    path: MatchedPath,
+    parameters: Parameters,
+    request: Request,
+    next: Next,
+) -> Result<Response, Error> {
+    let is_asked = request.method() == Method::GET
+        && parameters.get("columns").is_some()
+        && operations::shows_one(path.as_str());
+    let response = next.run(request).await;
+    if !is_asked || response.status() != StatusCode::OK {
+        return Ok(response);
+    }
+    let listing = Listing::new(&parameters)?;
+    let (mut head, body) = response.into_parts();
+    let text = to_bytes(body, usize::MAX).await;
+    let text = text.map_err(|error| Error::unavailable(error.to_string()))?;
+    let object =
+        serde_json::from_slice(&text).map_err(|error| Error::unavailable(error.to_string()))?;
+    head.headers.remove(header::CONTENT_LENGTH);
+    Ok(Response::from_parts(
+        head,
+        listing.narrowed(object).to_string().into(),
+    ))
+}

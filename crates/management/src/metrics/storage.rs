@@ -1,0 +1,116 @@
+//! Metrics of the Raft logs, the state store and the data folder.
+
+use super::Family;
+use crate::exposition::Exposition;
+use crate::listing::aside;
+use std::collections::BTreeMap;
+use std::fs::DirEntry;
+use std::path::Path;
+use warren_node::Node;
+
+/// What the storage has done, and what the files in the data folder take.
+pub(super) async fn write(out: &mut Exposition, node: &Node) {
+    let stats = node.storage_stats();
+    for (name, help, value) in [
+        (
+            "warren_log_writes_total",
+            "Writes to the Raft logs of this node's groups",
+            stats.log_calls,
+        ),
+        (
+            "warren_log_syncs_total",
+            "Syncs that those writes took: one for all that wait at a time",
+            stats.log_syncs,
+        ),
+        (
+            "warren_log_entries_total",
+            "Entries appended to the Raft logs",
+            stats.log_entries,
+        ),
+        (
+            "warren_log_bytes_total",
+            "Bytes of the entries appended to the Raft logs",
+            stats.log_bytes,
+        ),
+        (
+            "warren_log_disk_reads_total",
+            "Reads of the Raft logs that memory could not answer",
+            stats.log_reads_from_disk,
+        ),
+        (
+            "warren_state_writes_total",
+            "Writes to the state store: what is declared, and messages that have left the logs",
+            stats.state_writes,
+        ),
+    ] {
+        out.counter(name, help, value);
+    }
+    let Some(folder) = node.config().files.data_dir.clone() else {
+        return;
+    };
+    // Folders that cannot be read now are told at the next scrape.
+    let stored = aside(move || Stored::parts_of(folder.as_ref()).unwrap_or_default()).await;
+    let families: [Family<Stored, u64>; 2] = [
+        (
+            "warren_data_files",
+            "Files in the data folder's folders: raft-log has the segments of the Raft logs, and . stands for the state store",
+            |stored| stored.files,
+        ),
+        ("warren_data_bytes", "Bytes of those files", |stored| {
+            stored.bytes
+        }),
+    ];
+    for (name, help, of) in families {
+        out.family(name, "gauge", help);
+        for (part, stored) in &stored {
+            out.sample(name, &[("folder", part)], of(stored));
+        }
+    }
+}
+
+/// What files take.
+#[derive(Clone, Copy, Default)]
+struct Stored {
+    files: u64,
+    bytes: u64,
+}
+
+impl Stored {
+    /// What is in a folder (`.`) and in each folder within.
+    fn parts_of(folder: &Path) -> std::io::Result<BTreeMap<String, Self>> {
+        let mut parts = BTreeMap::new();
+        for entry in std::fs::read_dir(folder)? {
+            let entry = entry?;
+            let (part, stored) = if entry.file_type()?.is_dir() {
+                let name = entry.file_name().to_string_lossy().into_owned();
+                (name, Self::within(&entry.path())?)
+            } else {
+                (".".to_owned(), Self::of(&entry))
+            };
+            let sum: &mut Self = parts.entry(part).or_default();
+            sum.add(stored);
+        }
+        Ok(parts)
+    }
+
+    fn within(folder: &Path) -> std::io::Result<Self> {
+        let parts = Self::parts_of(folder)?.into_values();
+        Ok(parts.fold(Self::default(), |mut sum, part| {
+            sum.add(part);
+            sum
+        }))
+    }
+
+    /// Of a file; nothing if it is gone by now.
+    fn of(file: &DirEntry) -> Self {
+        file.metadata().map_or(Self::default(), |known| Self {
+            files: 1,
+            bytes: known.len(),
+        })
+    }
+
+    fn add(&mut self, more: Self) {
+        self.files += more.files;
+        self.bytes += more.bytes;
+    }
+}

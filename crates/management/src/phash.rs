@@ -1,0 +1,149 @@
+//! The number that RabbitMQ names a binding's arguments by: Erlang's `phash2` of the table as a
+//! list of `{Key, Type, Value}`.
+//!
+//! Erlang promises that this hash is the same on all machines and in all releases, and tools keep
+//! it in their state. It feeds a term, depth first, into Bob Jenkins' hash `lookup2`; each kind of
+//! term has a multiple of the golden ratio as its salt.
+
+use warren_protocol::{Table, Value};
+
+const GOLDEN_RATIO: u32 = 0x9e37_79b9;
+/// Erlang hashes integers beyond this range as big ones.
+const SMALL: std::ops::Range<i128> = -(1 << 27)..1 << 27;
+/// Erlang's number for the type of the empty list.
+const NIL: u32 = 2;
+
+/// The hash of a table that is not empty, with its entries in the order given.
+pub(crate) fn of_table(table: Table<'_>) -> u32 {
+    let mut hash = Hash(0);
+    hash.table(table);
+    hash.0
+}
+
+#[derive(Clone, Copy)]
+enum Term {
+    Small = 1,
+    Nil = 2,
+    Atom = 3,
+    Tuple = 9,
+    BigNegative = 10,
+    BigPositive = 11,
+    Float = 12,
+    Binary = 13,
+}
+
+impl Term {
+    fn salt(self) -> u32 {
+        GOLDEN_RATIO.wrapping_mul(self as u32)
+    }
+}
+
+struct Hash(u32);
+
+impl Hash {
+    fn table(&mut self, table: Table<'_>) {
+        for (key, value) in table {
+            self.feed(Term::Tuple, 3);
+            self.binary(key.as_bytes());
+            self.typed(&value);
+        }
+        self.feed(Term::Nil, NIL.into());
+    }
+
+    fn typed(&mut self, value: &Value<'_>) {
+        self.atom(value.type_name());
+        match *value {
+            Value::Bool(truth) => self.atom(if truth { "true" } else { "false" }),
+            Value::Void => self.atom("undefined"),
+            Value::I8(number) => self.integer(number.into()),
+            Value::U8(number) => self.integer(number.into()),
+            Value::I16(number) => self.integer(number.into()),
+            Value::U16(number) => self.integer(number.into()),
+            Value::I32(number) => self.integer(number.into()),
+            Value::U32(number) => self.integer(number.into()),
+            Value::I64(number) | Value::L64(number) => self.integer(number.into()),
+            Value::Timestamp(seconds) => self.integer(seconds.into()),
+            Value::F32(number) => self.float(number.into()),
+            Value::F64(number) => self.float(number),
+            Value::Decimal { scale, value } => {
+                self.feed(Term::Tuple, 2);
+                self.integer(scale.into());
+                self.integer(value.into());
+            }
+            Value::LongStr(bytes) | Value::Bytes(bytes) => self.binary(bytes),
+            Value::Table(table) => self.table(table),
+            Value::Array(items) => {
+                for item in items.iter() {
+                    self.feed(Term::Tuple, 2);
+                    self.typed(&item);
+                }
+                self.feed(Term::Nil, NIL.into());
+            }
+        }
+    }
+
+    /// An atom counts as the PJW hash of its name.
+    fn atom(&mut self, name: &str) {
+        let pjw = name.bytes().fold(0u32, |hash, byte| {
+            let hash = (hash << 4).wrapping_add(byte.into());
+            let top = hash & 0xf000_0000;
+            hash ^ top ^ (top >> 24)
+        });
+        self.feed(Term::Atom, pjw.into());
+    }
+
+    fn integer(&mut self, number: i128) {
+        // No field has more than 64 bits.
+        let magnitude = u64::try_from(number.unsigned_abs()).unwrap_or(u64::MAX);
+        match (SMALL.contains(&number), number < 0) {
+            (true, false) => self.feed(Term::Small, magnitude),
+            (true, true) => {
+                self.feed(Term::Small, magnitude);
+                self.feed(Term::Small, (1 << 32) - magnitude);
+            }
+            (false, false) => self.feed(Term::BigPositive, magnitude),
+            (false, true) => self.feed(Term::BigNegative, magnitude),
+        }
+    }
+
+    fn float(&mut self, number: f64) {
+        // The addition makes one zero of both.
+        self.feed(Term::Float, (number + 0.0).to_bits().rotate_left(32));
+    }
+
+    fn binary(&mut self, bytes: &[u8]) {
+        self.0 = self.0.wrapping_add(Term::Binary.salt());
+        if bytes.is_empty() {
+            return;
+        }
+        let (blocks, rest) = bytes.as_chunks::<12>();
+        let start = [GOLDEN_RATIO, GOLDEN_RATIO, self.0];
+        let mut state = blocks
+            .iter()
+            .fold(start, |state, block| mixed(state, block));
+        // The last word leaves its lowest byte to the length.
+        let mut last = [0; 12];
+        last[..rest.len()].copy_from_slice(rest);
+        last[8..].rotate_right(1);
+        state[2] = state[2].wrapping_add(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
+        self.0 = mixed(state, &last)[2];
+    }
+
+    fn feed(&mut self, term: Term, bits: u64) {
+        self.0 = mixed([term.salt(), term.salt(), self.0], &bits.to_le_bytes())[2];
+    }
+}
+
+/// One round of `lookup2`, after up to three words are added to the state.
+fn mixed(mut state: [u32; 3], bytes: &[u8]) -> [u32; 3] {
+    for (word, more) in state.iter_mut().zip(bytes.as_chunks::<4>().0) {
+        *word = word.wrapping_add(u32::from_le_bytes(*more));
+    }
+    let [mut a, mut b, mut c] = state;
+    for [first, second, third] in [[13, 8, 13], [12, 16, 5], [3, 10, 15]] {
+        a = a.wrapping_sub(b).wrapping_sub(c) ^ (c >> first);
+        b = b.wrapping_sub(c).wrapping_sub(a) ^ (a << second);
+        c = c.wrapping_sub(a).wrapping_sub(b) ^ (b >> third);
+    }
+    [a, b, c]
+}

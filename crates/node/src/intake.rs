@@ -1,0 +1,50 @@
+//! Totals of all that a node's clients publish, for metrics. A session counts by itself and adds
+//! that to its node's totals once a turn; a small message costs a comparison and four additions.
+
+use std::ops::AddAssign;
+
+/// Publishes that were routed, to however many queues.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Intake {
+    /// Publishes on channels in confirm mode.
+    pub to_confirm: u64,
+    /// One for each queue that a publish went to.
+    pub routed: u64,
+    /// Bytes of bodies.
+    pub bytes: u64,
+    /// Publishes by the first of [`Intake::SIZES`] that their body fits in, and then all others.
+    pub by_size: [u64; Self::SIZES.len() + 1],
+}
+
+impl Intake {
+    /// RabbitMQ's bounds of sizes in bytes, spelt as its dashboard asks for them.
+    pub const SIZES: [(usize, &str); 8] = [
+        (100, "100.0"),
+        (1_000, "1000.0"),
+        (10_000, "10000.0"),
+        (100_000, "100000.0"),
+        (1_000_000, "1e+06"),
+        (10_000_000, "1e+07"),
+        (50_000_000, "5e+07"),
+        (100_000_000, "1e+08"),
+    ];
+
+    #[inline]
+    pub(crate) fn count(&mut self, size: usize, queues: usize) {
+        self.routed += queues as u64;
+        self.bytes += size as u64;
+        let exceeded = Self::SIZES.iter().take_while(|(bound, _)| *bound < size);
+        self.by_size[exceeded.count()] += 1;
+    }
+}
+
+impl AddAssign for Intake {
+    fn add_assign(&mut self, more: Self) {
+        self.to_confirm += more.to_confirm;
+        self.routed += more.routed;
+        self.bytes += more.bytes;
+        for (sum, more) in self.by_size.iter_mut().zip(more.by_size) {
+            *sum += more;
+        }
+    }
+}
