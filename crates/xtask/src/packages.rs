@@ -124,6 +124,25 @@ pub fn unpack(packages: &[&str], into: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Installs a release of a package from conda-forge in the folder `PACKAGE-VERSION` within `into`.
+/// Debian has no micromamba to install, so a machine without it goes without the package.
+pub fn from_conda_forge(package: &str, version: &str, into: &Path) -> Result<()> {
+    let folder = into.join(format!("{package}-{version}"));
+    // Its programs know their folder, so it cannot be renamed when it is whole.
+    let whole = folder.join("installed");
+    if whole.exists() {
+        return Ok(());
+    }
+    if !on_path("micromamba") {
+        println!("missing: micromamba; tests that need {package} {version} are skipped");
+        return Ok(());
+    }
+    let mut create = Command::new("micromamba");
+    create.args(["create", "-y", "-q", "-c", "conda-forge", "-p"]);
+    run::visibly(create.arg(&folder).arg(format!("{package}={version}")))?;
+    Ok(fs::write(whole, "")?)
+}
+
 fn download(package: &str, into: &Path) -> Result<()> {
     let mut apt = Command::new("apt-get");
     apt.args(["download", "-q", package]).current_dir(into);

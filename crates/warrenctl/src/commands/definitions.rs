@@ -27,7 +27,7 @@ const NAMED_MAX: usize = 20;
 pub enum Verb {
     /// Print the definitions of the cluster or of a virtual host, or write them to a file.
     #[command(after_help = "Example: warrenctl definitions export cluster.json")]
-    Export(Options),
+    Export(Export),
     /// Import definitions from a file, or from standard input: all of them, or none if anything in them is wrong.
     ///
     /// Asks first if users, policies or anything else that is there already would change.
@@ -43,6 +43,16 @@ pub struct Options {
     /// Those of one virtual host: an export is of that one only, and such a file is imported into that one, which must be there.
     #[arg(long)]
     vhost: Option<String>,
+}
+
+/// Definitions to be exported.
+#[derive(Debug, clap::Args)]
+pub struct Export {
+    #[command(flatten)]
+    options: Options,
+    /// Leave out the passwords that RabbitMQ cannot check, those that were set here, and name their users.
+    #[arg(long)]
+    for_rabbitmq: bool,
 }
 
 /// Definitions to be imported.
@@ -77,7 +87,10 @@ impl Options {
 /// Runs one verb.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::Export(options) => export(context, options.file(), &options.path()),
+        Verb::Export(Export {
+            options,
+            for_rabbitmq,
+        }) => export(context, options.file(), &options.path(), *for_rabbitmq),
         Verb::Import(import) => {
             let Import {
                 options,
@@ -92,13 +105,21 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 }
 
 /// Writes definitions to a file, or prints them.
-pub fn export(context: &Context, file: Option<&PathBuf>, path: &str) -> Result<(), Failure> {
-    let answer = context.slowly("exporting definitions", || {
+pub fn export(
+    context: &Context,
+    file: Option<&PathBuf>,
+    path: &str,
+    for_rabbitmq: bool,
+) -> Result<(), Failure> {
+    let mut answer = context.slowly("exporting definitions", || {
         context.client.send_with(&Request {
             deadline: Some(DEADLINE),
             ..Request::of(Method::Get, path)
         })
     })?;
+    if for_rabbitmq {
+        leave_out_own_hashes(context, &mut answer);
+    }
     let text = format!("{answer:#}\n");
     let Some(file) = file else {
         return output::write(&text);
@@ -107,6 +128,24 @@ pub fn export(context: &Context, file: Option<&PathBuf>, path: &str) -> Result<(
         .map_err(|error| Failure::Output(format!("{}: {error}", file.display())))?;
     context.done(&format!("definitions are written to {}", file.display()));
     Ok(())
+}
+
+/// RabbitMQ refuses a file that has an Argon2id hash.
+fn leave_out_own_hashes(context: &Context, definitions: &mut Value) {
+    let users = definitions.get_mut("users").and_then(Value::as_array_mut);
+    for user in users.into_iter().flatten() {
+        if user["hashing_algorithm"] != "argon2id" {
+            continue;
+        }
+        if user["password_hash"] != "" {
+            context.done(&format!(
+                "user {} has no password in this export: set it with rabbitmqctl change_password",
+                user["name"]
+            ));
+        }
+        user["password_hash"] = "".into();
+        user["hashing_algorithm"] = "rabbit_password_hashing_sha256".into();
+    }
 }
 
 /// Imports definitions from a file, or from standard input.

@@ -15,6 +15,8 @@ use crate::run;
 
 /// Packages of which the tests run single programs: RabbitMQ's administration tool, and Prometheus.
 const UNPACKED: [&str; 2] = ["rabbitmq-server", "prometheus"];
+/// The releases that `tests/blackbox/admin/test_moving.py` moves from.
+const RABBITMQ: [&str; 2] = ["3.10.8", "4.2.5"];
 
 /// Runs the tests that these arguments name, or all: in the order that they stand in, or in two processes as far as they bear it.
 pub fn run(repository: &Repository, arguments: &[String]) -> Result<()> {
@@ -24,6 +26,9 @@ pub fn run(repository: &Repository, arguments: &[String]) -> Result<()> {
     let python = python::environment(repository)?;
     let unpacked = repository.target().join("packages");
     packages::unpack(&UNPACKED, &unpacked)?;
+    for version in RABBITMQ {
+        packages::from_conda_forge("rabbitmq-server", version, &unpacked)?;
+    }
     let pytest = || {
         let mut pytest = pytest(repository, &python, "tests/blackbox");
         pytest

@@ -206,7 +206,7 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             reason,
         }) => connection::close_everywhere(context, vhost.as_deref(), *limit, reason),
         Command::ExportDefinitions(File { file }) => {
-            definitions::export(context, Some(file), "/api/definitions")
+            definitions::export(context, Some(file), "/api/definitions", false)
         }
         Command::ImportDefinitions(Import { file, force }) => {
             definitions::import(context, Some(file), "/api/definitions", false, None, *force)
