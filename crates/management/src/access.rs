@@ -1,13 +1,14 @@
-//! Who asks: basic authentication, and what RabbitMQ's tags say of a user.
+//! Who asks: basic authentication or a token, and what RabbitMQ's tags say of a user.
 //!
 //! administrator: sees and does everything. monitoring: sees how the whole cluster does, and what
 //! is in the virtual hosts that it has permissions in. management, policymaker: see what is in
 //! those; the latter make policies there. Others: nothing. What that means for each route stands in
 //! [`crate::rights`].
 
-use crate::administrators;
 use crate::error::{Error, NotAuthorised};
+use crate::page::session;
 use crate::serve::Place;
+use crate::{PEERS_DEADLINE, administrators};
 use axum::extract::{ConnectInfo, Request};
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
@@ -144,7 +145,8 @@ pub(crate) async fn log_in(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let identified = match login(&request) {
+    let shown = shown(node, request.headers()).await;
+    let identified = match shown.map(|(user, password)| login(&request, user, password)) {
         Ok(login) => identify(node, login).await,
         Err(error) => Err(error),
     };
@@ -195,21 +197,27 @@ impl Login {
     }
 }
 
+/// The user and password that a request has, or that its token stands for.
+async fn shown(node: &Arc<Node>, headers: &HeaderMap) -> Result<(Vec<u8>, Vec<u8>), Error> {
+    match session::ticket(headers) {
+        Some(ticket) => Ok(node.redeem_ticket(&ticket, PEERS_DEADLINE).await?),
+        None => credentials(headers).ok_or_else(|| Error::not_authorised("Login failed")),
+    }
+}
+
 /// What the request logs in with.
-fn login(request: &Request) -> Result<Login, Error> {
-    let (user, password) =
-        credentials(request.headers()).ok_or_else(|| Error::not_authorised("Login failed"))?;
+fn login(request: &Request, user: Vec<u8>, password: Vec<u8>) -> Login {
     // Whoever cannot be told apart from a remote client is taken for one.
     let peer = request
         .extensions()
         .get::<ConnectInfo<SocketAddr>>()
         .map_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), |peer| peer.0);
-    Ok(Login {
+    Login {
         user,
         password,
         peer,
         place: request.extensions().get().cloned(),
-    })
+    }
 }
 
 /// What the node says of the login; an error if it has no time for it.

@@ -3,7 +3,7 @@
 //! Flow: [`serve`] accepts connections within bounds and hands requests to [`router`]; `access`
 //! asks who is there, and `rights` whether they may; a handler reads the node's table or proposes a
 //! command and answers JSON. Bodies and errors have RabbitMQ's form (`{"error": …, "reason": …}`),
-//! so that its tools can read them. Invariants: nothing but `/` is answered that has no right in
+//! so that its tools can read them. Invariants: nothing but the page is answered that has no right in
 //! the table of operations; a definition is read only from a table that shows everything that was
 //! answered
 //! before (else 503); the table is locked for at most [`CHUNK`] items at a time; every request ends within a deadline; messages are touched only through

@@ -1,7 +1,7 @@
 //! Where a queue's replicas are, who leads them, and giving the leadership to another one.
 //!
 //! A durable queue lives in a shard, together with others; it is the shard that has replicas and a leader, so that what is said and done here holds for
-//! all queues of the shard. How far each replica is only the leader knows: another node's answer leaves that out.
+//! all queues of the shard. Only the leader tells each replica's index; other nodes ask it for their lags.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -39,9 +39,11 @@ pub(crate) async fn status(
     State(node): Shared,
     Names((vhost, name)): Names<(String, String)>,
 ) -> Result<Json<Value>, Error> {
+    let shard = shard_of(&node.metadata().table().read(), &vhost, &name)?;
+    let lags = node.lags(shard, PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
-    let shard = shard_of(&table, &vhost, &name)?;
     let mut answer = json!({"vhost": vhost, "name": name, "shard": shard.0, "asked": node.name()});
+    answer["lags"] = json!(lags.unwrap_or_default());
     if let (Some(answer), Value::Object(more)) =
         (answer.as_object_mut(), of_shard(&node, &table, shard))
     {

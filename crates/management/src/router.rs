@@ -49,7 +49,8 @@ pub fn router(node: Arc<Node>) -> Router {
     let exports = guarded(&node, exports, Needs::CurrentTable)
         .layer(from_fn_with_state(DEFINITIONS_DEADLINE, deadline));
     Router::new()
-        .route("/", get(page::page))
+        .route("/", get(page::files::index))
+        .route("/web/{*file}", get(page::files::file))
         .merge(quick)
         .merge(exports)
         .fallback(|| async { Error::not_found("Not Found") })
@@ -57,6 +58,7 @@ pub fn router(node: Arc<Node>) -> Router {
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(Extension(bounds))
         .layer(Extension(Growth::default()))
+        .layer(from_fn(page::session::without_dialog))
         .layer(from_fn(spans::of_request))
         .with_state(node)
 }
@@ -105,6 +107,14 @@ fn own() -> Router<Arc<Node>> {
         .route("/api/routing/diff", get(diff::diff))
         .route("/api/ring", get(status::ring))
         .route("/api/ring/plan", get(status::plan))
+        .route("/api/ring/what-if/{node}", get(page::what_if::get))
+        .route("/api/history", get(page::history::get))
+        .route(
+            "/api/session",
+            get(page::session::get)
+                .post(page::session::begin)
+                .delete(page::session::end),
+        )
         .route("/api/cluster", get(status::cluster))
         .route("/api/log", get(log::tail))
         .route("/api/extensions", get(checks::none))
@@ -288,6 +298,12 @@ fn definitions() -> Router<Arc<Node>> {
         .route("/api/cluster/revive/{node}", post(membership::revive))
         .route("/api/cluster/forget/{node}", post(membership::forget))
         .route("/api/routing/explain", get(status::explain))
+        .route("/api/topology/{vhost}", get(page::topology::get))
+        .route("/api/policy-preview/{vhost}", get(page::preview::get))
+        .route(
+            "/api/session/permissions/{vhost}",
+            get(page::session::permissions),
+        )
         .route("/api/global-parameters", get(globals::list))
         .route(
             "/api/global-parameters/{name}",

@@ -75,6 +75,9 @@ pub async fn serve_with<S, F>(
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Future<Output = std::io::Result<S>> + Send + 'static,
 {
+    // The set ends its task when the listener is dropped.
+    let mut recorder = JoinSet::new();
+    recorder.spawn(node.clone().record_history());
     let api = router(node);
     let served = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let logins = Arc::new(Semaphore::new(LOGINS_MAX));

@@ -18,6 +18,7 @@ use crate::churn::Churn;
 use crate::config::{Config, Settings};
 use crate::connection::Inbox;
 use crate::denials::Denials;
+use crate::history::History;
 use crate::intake::Intake;
 use crate::latency::{CommitLatency, Latency};
 use crate::leaders::{Leader, Leaders, Reattaching};
@@ -31,6 +32,7 @@ use crate::registry::{Certificate, Origin, Registry};
 use crate::replicas::Keeper;
 use crate::replies::Recipients;
 use crate::roster::Roster;
+use crate::tickets::Tickets;
 use crate::traffic::Traffic;
 use crate::wire::LastLog;
 use crate::worker::{CONFIRMED, LaneMessage, Worker};
@@ -128,6 +130,8 @@ pub struct Node {
     churn: Churn,
     commits: Arc<CommitLatency>,
     login_counts: LoginCounts,
+    pub(crate) tickets: Tickets,
+    pub(crate) history: History,
     denials: Denials,
     /// What clients publish to exchanges.
     traffic: Traffic,
@@ -221,6 +225,8 @@ impl Node {
             churn: Churn::new(Instant::now()),
             commits: Arc::default(),
             login_counts: LoginCounts::default(),
+            tickets: Tickets::default(),
+            history: History::default(),
             denials: Denials::default(),
             traffic: Traffic::default(),
             intake: Mutex::default(),

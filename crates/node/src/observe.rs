@@ -12,6 +12,7 @@ use crate::moves::ReplicaMove;
 use crate::node::Node;
 use crate::registry::{ConnectionInfo, Detail};
 use crate::table_diff;
+use crate::tickets::TicketId;
 use bytes::Bytes;
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
@@ -20,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::NodeId;
+use warren_model::{NodeId, ShardId};
 use warren_routing::Table;
 use warren_transport::{Frame, Lane, LaneTraffic, ReplyTo, Transport};
 
@@ -60,6 +61,17 @@ pub(crate) enum Question {
     Logins,
     /// Logins are to be counted anew.
     ForgetLogins,
+    /// The stub of a ticket that the node has issued.
+    Ticket {
+        id: TicketId,
+        revoke: bool,
+    },
+    /// The node's part of the history's next sample.
+    Reading,
+    /// The lag of the replicas of a shard that the node leads.
+    Lags {
+        shard: u16,
+    },
     /// What is in virtual hosts.
     Vhosts,
     /// The routing table's digest.
@@ -504,6 +516,9 @@ async fn answer_to(node: &Arc<Node>, question: serde_json::Value) -> Option<Vec<
             node.login_counts().forget();
             serde_json::to_vec(&()).ok()
         }
+        Question::Ticket { id, revoke } => serde_json::to_vec(&node.tickets.stub(&id, revoke)).ok(),
+        Question::Reading => serde_json::to_vec(&node.reading().await).ok(),
+        Question::Lags { shard } => serde_json::to_vec(&node.own_lags(ShardId(shard))).ok(),
         Question::Vhosts => serde_json::to_vec(&node.own_vhosts().await).ok(),
         Question::Digest => {
             let said = table_diff::digest(&node.metadata().table().read());

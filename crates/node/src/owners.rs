@@ -93,8 +93,14 @@ fn ring_of(table: &Table) -> Ring {
 /// Who should lead a shard that is placed: the replica that it was given to, else the first one, of those that are up and not drained, or, if all are, of
 /// those that are up. A node without a replica cannot lead, whatever it was given.
 pub(crate) fn preferred_leader(table: &Table, shard: ShardId) -> Option<NodeId> {
+    let is_up = |node| table.node(node).is_some_and(|known| known.up);
+    leader_among(table, shard, is_up)
+}
+
+/// The node that should lead a shard if these nodes are up, whatever the table says of them.
+pub fn leader_among(table: &Table, shard: ShardId, up: impl Fn(NodeId) -> bool) -> Option<NodeId> {
     let replicas = &table.placement(shard)?.replicas;
-    let is_up = |node: &NodeId| table.node(*node).is_some_and(|known| known.up);
+    let is_up = |node: &NodeId| up(*node);
     let given = table
         .shard_override(shard)
         .filter(|node| replicas.contains(node) && is_up(node) && !table.is_draining(*node));

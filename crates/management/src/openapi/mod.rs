@@ -33,11 +33,14 @@ fn described() -> Value {
             "license": {"name": "Apache-2.0"},
         },
         "servers": [{"url": "/"}],
-        "security": [{"basic": []}],
+        "security": [{"basic": []}, {"token": []}],
         "tags": tags(),
         "paths": paths,
         "components": {
-            "securitySchemes": {"basic": {"type": "http", "scheme": "basic"}},
+            "securitySchemes": {
+                "basic": {"type": "http", "scheme": "basic"},
+                "token": {"type": "http", "scheme": "bearer"},
+            },
             "parameters": schemas::listing_parameters(),
             "responses": schemas::responses(),
             "schemas": schemas::all(),

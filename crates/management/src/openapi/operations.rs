@@ -354,4 +354,13 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get("/api/routing/digest", User, "The routing table's digest and the index that it belongs to", One("Digest")),
     get("/api/routing/diff", Monitor, "Whether the nodes' routing tables are equal, and what they differ in", One("Diff")),
     get("/api/routing/explain", User, "Where a message would go, and why", One("Explanation")),
+
+    post("/api/session", User, "Gives a token for the password, which any node takes instead of it for a while", None, One("Token")),
+    get("/api/session", User, "The user and the virtual hosts that it may enter", One("Session")),
+    delete("/api/session", User, "Ends the login whose token is shown"),
+    get("/api/session/permissions/{vhost}", Vhost, "Of some names, those that the user may configure, write and read", One("Permitted")),
+    get("/api/history", User, "Rates and lengths of the last ten minutes", One("History")),
+    get("/api/topology/{vhost}", Vhost, "The busiest exchanges and the ends of their bindings", One("Topology")),
+    get("/api/policy-preview/{vhost}", PolicymakerInVhost, "The queues and exchanges that a policy would match", One("Preview")),
+    get("/api/ring/what-if/{node}", Monitor, "The shards' leaders after the loss of a node that is up, or the return of one that is down", One("WhatIf")),
 ];

@@ -90,6 +90,26 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
             "force",
             "Also if durable queues are left with one copy",
         )],
+        ("post", "/api/session") => {
+            let seconds = json!({"type": "integer", "minimum": 1, "maximum": 28_800});
+            vec![of("seconds", seconds, "Its lifetime; 8 hours by default")]
+        }
+        ("get", "/api/session/permissions/{vhost}") => {
+            let names = json!({"type": "array", "items": {"type": "string"}, "maxItems": 100});
+            vec![of("name", names, "Names of queues and exchanges")]
+        }
+        ("get", "/api/history") => vec![
+            text("vhost", "Only this virtual host"),
+            text("queue", "Only this queue of it"),
+        ],
+        ("get", "/api/topology/{vhost}") => vec![text("name", "A part of a name or binding key")],
+        ("get", "/api/policy-preview/{vhost}") => vec![
+            text("name", "The policy's name"),
+            text("pattern", "Its regular expression"),
+            text("apply-to", "The kind of objects that it is for"),
+            of("priority", json!({"type": "integer"}), "Its priority"),
+            flag("operator", "Whether it is an operator policy"),
+        ],
         ("get", "/api/routing/explain") => {
             let headers = json!({"type": "array", "items": {"type": "string"}});
             vec![
@@ -225,6 +245,16 @@ fn answered() -> Map<String, Value> {
             "epoch:n shards:n members:a owners:a placements:a moves:a given:a",
         ),
         ("Plan", "epoch:n moves:a"),
+        (
+            "WhatIf",
+            "node:s event:s leaders:a cluster_has_majority:b queues_lost:n connections_lost:n",
+        ),
+        ("Token", "token:s seconds:n"),
+        ("Session", "name:s tags:a node:s cluster_name:s vhosts:a"),
+        ("Permitted", "configure:a write:a read:a"),
+        ("History", "samples:a busiest:a loads:o"),
+        ("Topology", "binding_count:n exchange_count:n exchanges:a"),
+        ("Preview", "matched:n outranked:n complete:b items:a"),
         ("Memory", "memory:x"),
         ("Log", "node:s lines:a next:n lost:n"),
         ("Replicas", "replicas:a"),

@@ -519,20 +519,6 @@ async fn rebalancing_and_actions_on_queues_are_taken() {
 
 /// A node that is alone has the same table as itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_browser_is_told_what_this_is() {
-    let api = ready().await.authorized(None);
-    let page = api.text("/").await;
-    for said in [
-        "Warren, node node1",
-        "/api/openapi.json",
-        "warrenctl cluster status",
-    ] {
-        assert!(page.contains(said), "{page}");
-    }
-    assert!(!page.contains("<script"), "{page}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn tables_are_compared() {
     let api = ready().await;
     let diff = api.get("routing/diff").await;

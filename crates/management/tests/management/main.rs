@@ -15,6 +15,7 @@ mod logins;
 mod messages;
 mod metrics;
 mod openapi;
+mod page;
 mod parameters;
 mod policies;
 mod publishing;

@@ -26,7 +26,7 @@ fn routed(router: &axum::Router) -> Operations {
         // A name that takes the rest of a path is a name like any other in OpenAPI.
         let path = found[2].replace("{*", "{");
         // The page for people is no part of the API.
-        if path == "/" {
+        if path == "/" || path == "/web/{file}" {
             continue;
         }
         for method in methods[&found[1]]

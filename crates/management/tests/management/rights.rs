@@ -29,7 +29,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get health/checks/quorum-queues-without-elected-leaders/all-vhosts/pattern/{pattern},
         get healthchecks/node, get healthchecks/node/{node}, get connections, get channels, get consumers, get vhosts,
         get exchanges, get queues, get queues/detailed, get bindings, get policies, get operator-policies, get vhost-limits,
-        get routing/digest, get routing/explain",
+        get routing/digest, get routing/explain, get history, get session, post session, delete session",
     ),
     // Who sees how the cluster does, and what others do in it.
     (
@@ -37,7 +37,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         "get nodes, get nodes/{node}, get nodes/{node}/memory, get nodes/{node}/memory/relative,
         get auth/attempts/{node}, get auth/attempts/{node}/source, get user-limits/{user},
         get connections/{name}, get connections/{name}/channels, get channels/{name}, get connections/username/{user}, get users/{user}/connections,
-        get cluster, get ring, get ring/plan, get routing/diff",
+        get cluster, get ring, get ring/plan, get routing/diff, get ring/what-if/{node}",
     ),
     // Who makes policies.
     (
@@ -48,7 +48,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
     // Who makes policies in the virtual host.
     (
         ["--", "?+", "--", "++"],
-        "put policies/{vhost}/{name}, delete policies/{vhost}/{name}, get parameters/{component}/{vhost},
+        "put policies/{vhost}/{name}, delete policies/{vhost}/{name}, get parameters/{component}/{vhost}, get policy-preview/{vhost},
         get parameters/{component}/{vhost}/{name}, put parameters/{component}/{vhost}/{name}, delete parameters/{component}/{vhost}/{name}",
     ),
     // Who may enter the virtual host.
@@ -58,7 +58,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get exchanges/{vhost}/{exchange}/bindings/source, get exchanges/{vhost}/{exchange}/bindings/destination,
         get queues/{vhost}, get queues/{vhost}/{queue}, get queues/{vhost}/{queue}/bindings, get queues/quorum/{vhost}/{queue}/status,
         get bindings/{vhost}, get bindings/{vhost}/e/{source}/{kind}/{destination}, get policies/{vhost}, get operator-policies/{vhost},
-        get policies/{vhost}/{name}, get operator-policies/{vhost}/{name},
+        get policies/{vhost}/{name}, get operator-policies/{vhost}/{name}, get topology/{vhost}, get session/permissions/{vhost},
         get bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
     ),
     // The same, and AMQP's permissions hold for administrators, too.

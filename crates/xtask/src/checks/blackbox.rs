@@ -103,6 +103,8 @@ fn needs() -> Vec<Need> {
         Need::package("librabbitmq-client-java", "the Java client"),
         Need::program("go", "golang-go", "Go, for its client"),
         Need::package("golang-github-rabbitmq-amqp091-go-dev", "the Go client"),
+        Need::program("chromium", "chromium", "Chromium, for the web page"),
+        Need::package("fonts-inter", "a font for the page's screenshots"),
         Need::package("amqp-tools", "the C client"),
         Need::program("dpkg-deb", "dpkg", "dpkg, to unpack packages"),
     ]

@@ -12,6 +12,7 @@ mod python;
 mod released;
 mod rules;
 mod simulations;
+mod web;
 
 use std::time::{Duration, Instant};
 
@@ -46,7 +47,7 @@ pub struct Arguments {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Step {
-    /// The next five, which take less than two minutes once their dependencies are compiled.
+    /// The next six, which take less than two minutes once their dependencies are compiled.
     Quick,
     /// Formatting.
     Fmt,
@@ -54,6 +55,8 @@ enum Step {
     Rules,
     /// Lints of the Python in `tests`.
     Python,
+    /// Types, lints and formatting of the web page.
+    Web,
     /// Lints, in all targets; the fuzz targets among them.
     Clippy,
     /// Unit and property tests of the crates that do no I/O.
@@ -79,10 +82,11 @@ enum Step {
 }
 
 /// What `quick` stands for.
-const QUICK: [Step; 5] = [
+const QUICK: [Step; 6] = [
     Step::Fmt,
     Step::Rules,
     Step::Python,
+    Step::Web,
     Step::Clippy,
     Step::Pure,
 ];
@@ -103,6 +107,7 @@ impl Step {
             Self::Fmt => cargo(&["fmt", "--all", "--check"]),
             Self::Rules => rules::check(repository),
             Self::Python => python::lint(repository),
+            Self::Web => web::lint(repository),
             Self::Clippy => {
                 let lints = "clippy --workspace --all-targets -- -D warnings";
                 cargo(&lints.split(' ').collect::<Vec<_>>())?;
@@ -122,7 +127,7 @@ impl Step {
     }
 
     fn builds(self) -> bool {
-        !matches!(self, Self::Fmt | Self::Rules | Self::Python)
+        !matches!(self, Self::Fmt | Self::Rules | Self::Python | Self::Web)
     }
 
     fn name(self) -> String {

@@ -1,0 +1,103 @@
+//! `GET /api/history?vhost=V&queue=Q`: the last ten minutes, as far as the user may see them.
+
+use crate::access::Access;
+use crate::error::Error;
+use crate::extract::Parameters;
+use crate::{Shared, queues};
+use axum::extract::State;
+use axum::{Extension, Json};
+use serde_json::{Map, Value, json};
+use warren_model::QueueId;
+use warren_node::{Figures, Sample};
+use warren_routing::Table;
+
+/// Queues that are named as the busiest.
+const NAMED_MAX: usize = 8;
+
+/// The queues that are summed up.
+enum Scope {
+    Cluster,
+    Vhosts(Vec<String>),
+    Queue(QueueId),
+}
+
+impl Scope {
+    fn asked(table: &Table, access: &Access, parameters: &Parameters) -> Result<Self, Error> {
+        let vhost = parameters.get("vhost");
+        if let Some(vhost) = vhost {
+            access.enter(table, vhost)?;
+        }
+        match (vhost, parameters.get("queue")) {
+            (Some(vhost), Some(name)) => match table.queue(vhost, name) {
+                Some(queue) => Ok(Self::Queue(queue.id)),
+                None => Err(queues::none(vhost, name)),
+            },
+            (None, Some(_)) => Err(Error::bad_request("a queue needs its vhost")),
+            (None, None) if access.is_monitor() => Ok(Self::Cluster),
+            (_, None) => Ok(Self::Vhosts(access.vhosts(table, vhost))),
+        }
+    }
+
+    fn figures(&self, sample: &Sample) -> Option<Figures> {
+        match self {
+            // A gap is truer than a dip that never was.
+            _ if sample.partial => None,
+            Self::Cluster => Some(sample.all),
+            Self::Queue(id) => sample.queues.get(&id.0),
+            Self::Vhosts(names) => names.iter().try_fold(Figures::default(), |mut sum, name| {
+                sum += sample.vhosts.get(name)?;
+                Some(sum)
+            }),
+        }
+    }
+}
+
+pub(crate) async fn get(
+    State(node): Shared,
+    Extension(access): Extension<Access>,
+    parameters: Parameters,
+) -> Result<Json<Value>, Error> {
+    let scope = Scope::asked(&node.metadata().table().read(), &access, &parameters)?;
+    let history = node.history();
+    let samples = history.iter().filter_map(|sample| {
+        let figures = scope.figures(sample)?;
+        Some(json!({
+            // An age holds whatever the browser's clock says.
+            "age_ms": sample.at.elapsed().as_millis() as u64,
+            "publish": figures.publish,
+            "deliver": figures.deliver,
+            "ready": figures.ready,
+            "unacked": figures.unacked,
+        }))
+    });
+    let mut answer = json!({"samples": samples.collect::<Vec<_>>(), "busiest": [], "loads": {}});
+    if let Some(last) = history.last() {
+        let table = node.metadata().table().read();
+        let only = parameters.get("vhost");
+        let shown = |vhost: &str| access.enters(&table, vhost) && only.is_none_or(|o| o == vhost);
+        answer["busiest"] = busiest(&table, last, shown);
+        if access.is_monitor() {
+            answer["loads"] = loads(&table, last).into();
+        }
+    }
+    Ok(Json(answer))
+}
+
+fn busiest(table: &Table, sample: &Sample, shown: impl Fn(&str) -> bool) -> Value {
+    let mut all: Vec<_> = sample.queues.kept.iter().collect();
+    all.sort_by(|a, b| b.1.weight().total_cmp(&a.1.weight()));
+    let rows = all.into_iter().filter_map(|(id, figures)| {
+        let queue = table.queue_by_id(QueueId(*id)).filter(|q| shown(q.vhost))?;
+        let mut row = json!(figures);
+        row["vhost"] = queue.vhost.into();
+        row["name"] = queue.name.into();
+        Some(row)
+    });
+    rows.take(NAMED_MAX).collect()
+}
+
+fn loads(table: &Table, sample: &Sample) -> Map<String, Value> {
+    let loads = sample.loads.iter();
+    let named = loads.filter_map(|(id, load)| Some((table.node(*id)?.name.clone(), json!(load))));
+    named.collect()
+}

@@ -1,0 +1,132 @@
+//! Logins that end, and what their user may do: the page shows no button that would be refused.
+//!
+//! A token travels as `Authorization: Bearer`, not as a cookie. Browsers send cookies to every port
+//! of a host and with requests that other sites cause.
+
+use crate::access::{Access, Login};
+use crate::error::Error;
+use crate::extract::{Names, Parameters};
+use crate::listing::aside;
+use crate::{PEERS_DEADLINE, Shared, check_name};
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use serde_json::{Value, json};
+use std::time::Duration;
+use warren_node::{Ticket, TicketError};
+use warren_routing::Pattern;
+
+/// A working day, as in RabbitMQ.
+const LIFETIME_SECONDS_MAX: u64 = 8 * 60 * 60;
+/// Names in one question for permissions.
+const NAMES_MAX: usize = 100;
+
+/// The ticket that a request shows, if any.
+pub(crate) fn ticket(headers: &HeaderMap) -> Option<Ticket> {
+    let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = value.split_once(' ')?;
+    Ticket::parse(token.trim()).filter(|_| scheme.eq_ignore_ascii_case("bearer"))
+}
+
+impl From<TicketError> for Error {
+    fn from(error: TicketError) -> Self {
+        match error {
+            TicketError::Ended => Self::not_authorised(error.to_string()),
+            TicketError::IssuerSilent => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
+/// Keeps the browser's own password dialog away from scripts' requests: it would remember the
+/// password for good.
+pub(crate) async fn without_dialog(request: Request, next: Next) -> Response {
+    let is_scripted = request.headers().contains_key("x-requested-with");
+    let mut response = next.run(request).await;
+    if is_scripted && let Some(asked) = response.headers_mut().get_mut(header::WWW_AUTHENTICATE) {
+        *asked = HeaderValue::from_static("Bearer realm=\"Warren Management\"");
+    }
+    response
+}
+
+/// `POST /api/session?seconds=N`: a token for the password.
+pub(crate) async fn begin(
+    State(node): Shared,
+    Extension(login): Extension<Login>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<impl IntoResponse, Error> {
+    if ticket(&headers).is_some() {
+        return Err(Error::not_authorised("a new login takes the password"));
+    }
+    let given = parameters.get("seconds");
+    let seconds = given
+        .map_or(Some(LIFETIME_SECONDS_MAX), |text| text.parse().ok())
+        .filter(|seconds| (1..=LIFETIME_SECONDS_MAX).contains(seconds))
+        .ok_or_else(|| {
+            Error::bad_request(format!("seconds must be from 1 to {LIFETIME_SECONDS_MAX}"))
+        })?;
+    let ticket = node
+        .issue_ticket(&login.user, &login.password, Duration::from_secs(seconds))
+        .map_err(|error| Error::unavailable(format!("no token can be drawn: {error}")))?;
+    let answer = json!({"token": ticket.text(), "seconds": seconds});
+    Ok(([(header::CACHE_CONTROL, "no-store")], Json(answer)))
+}
+
+/// `DELETE /api/session`.
+pub(crate) async fn end(State(node): Shared, headers: HeaderMap) -> Result<StatusCode, Error> {
+    let ticket = ticket(&headers)
+        .ok_or_else(|| Error::bad_request("only a login with a token can be ended"))?;
+    node.revoke_ticket(&ticket, PEERS_DEADLINE).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `GET /api/session`: the user, and the virtual hosts that it may enter.
+pub(crate) async fn get(State(node): Shared, Extension(access): Extension<Access>) -> Json<Value> {
+    let cluster_name = node.cluster_name();
+    let table = node.metadata().table().read();
+    let vhosts = access.vhosts(&table, None).into_iter().map(|vhost| {
+        let permission = table.permission(&access.name, &vhost);
+        let declares = permission.is_some_and(|given| !matches!(&*given.configure, "" | "^$"));
+        json!({"name": vhost, "declares": declares})
+    });
+    Json(json!({
+        "name": access.name,
+        "tags": access.tags,
+        "node": node.name(),
+        "cluster_name": cluster_name,
+        "vhosts": vhosts.collect::<Vec<_>>(),
+    }))
+}
+
+/// `GET /api/session/permissions/{vhost}?name=A&name=B`: of these names, those that the user may
+/// configure, write and read. A browser's regular expressions are not the server's.
+pub(crate) async fn permissions(
+    State(node): Shared,
+    Extension(access): Extension<Access>,
+    Names(vhost): Names<String>,
+    parameters: Parameters,
+) -> Result<Json<Value>, Error> {
+    let names: Vec<String> = parameters.all("name").map(str::to_owned).collect();
+    if names.len() > NAMES_MAX {
+        let reason = format!("at most {NAMES_MAX} names are possible");
+        return Err(Error::bad_request(reason));
+    }
+    names.iter().try_for_each(|name| check_name("name", name))?;
+    let patterns = {
+        let table = node.metadata().table().read();
+        let given = table.permission(&access.name, &vhost);
+        given.map(|given| [&given.configure, &given.write, &given.read].map(String::clone))
+    };
+    let allowed = move |text: String| {
+        // The empty pattern allows nothing.
+        let pattern = Pattern::new(&text).ok().filter(|_| !text.is_empty());
+        let fits = |name: &&String| pattern.as_ref().is_some_and(|p| p.is_match(name));
+        names.iter().filter(fits).cloned().collect::<Vec<_>>()
+    };
+    let [configure, write, read] = aside(|| patterns.unwrap_or_default().map(allowed)).await;
+    Ok(Json(
+        json!({"configure": configure, "write": write, "read": read}),
+    ))
+}

@@ -1,0 +1,246 @@
+// The answers of the HTTP API, as far as the page reads them.
+
+export type Fields = Record<string, unknown>;
+export type Named = { vhost: string; name: string };
+export type Stats = Record<`${string}_details`, { rate: number } | undefined>;
+export type Page<T> = {
+  items: T[];
+  page: number;
+  page_count: number;
+  filtered_count: number;
+  total_count: number;
+};
+export type Session = {
+  name: string;
+  tags: string[];
+  node: string;
+  cluster_name: string;
+  vhosts: { name: string; declares: boolean }[];
+};
+export type Permitted = Record<"configure" | "write" | "read", string[]>;
+
+export type Totals = {
+  messages?: number;
+  messages_ready?: number;
+  messages_unacknowledged?: number;
+  message_stats?: Stats;
+};
+export type Overview = {
+  product_version: string;
+  message_stats: Stats;
+  queue_totals: Totals;
+  object_totals: Record<string, number>;
+  silent_nodes: string[];
+};
+export type Figures = Record<"publish" | "deliver" | "ready" | "unacked", number>;
+export type Sample = Figures & { age_ms: number };
+export type Load = { processors_used: number; round_trips_ms: Record<string, number> };
+export type History = {
+  samples: Sample[];
+  busiest: (Named & Figures & { consumers: number })[];
+  loads: Record<string, Load | undefined>;
+};
+/** A node that is not running has only the first three. */
+export type Member = {
+  name: string;
+  running: boolean;
+  being_drained: boolean;
+  serves_clients: boolean;
+  uptime: number;
+  processors: number;
+  connections: number;
+  mem_used: number;
+  mem_limit: number;
+  mem_alarm: boolean;
+  disk_free?: number;
+  disk_free_limit: number;
+  disk_free_alarm: boolean;
+  fd_used: number;
+  fd_total: number;
+  cluster_links: { name: string }[];
+};
+
+export type Placement = { shard: number; leader: string | null; replicas: string[] | null };
+export type Move = { shard: number; what: string; from: string | null; to: string | null };
+export type Ring = {
+  members: { name: string; up: boolean }[];
+  placements: Placement[];
+  moves: Move[];
+};
+export type WhatIf = {
+  node: string;
+  event: "loss" | "return";
+  leaders: (string | null)[];
+  cluster_has_majority: boolean;
+  queues_lost: number;
+  connections_lost: number;
+};
+export type Replicas = {
+  shard: number;
+  replicas: { node: string; state: string }[];
+  lags: Record<string, number | undefined>;
+};
+
+export type Declared = Named & {
+  type: string;
+  durable: boolean;
+  auto_delete: boolean;
+  exclusive?: boolean;
+  internal?: boolean;
+  arguments: Fields;
+  policy?: string | null;
+  operator_policy?: string | null;
+  effective_policy_definition?: Fields;
+  message_stats?: Stats;
+};
+export type Rule = {
+  key: string;
+  value: unknown;
+  source: "argument" | "policy" | "operator_policy";
+};
+export type Queue = Declared &
+  Totals & {
+    state: string;
+    node: string | null;
+    members?: string[];
+    consumers?: number;
+    message_bytes?: number;
+    paused?: boolean;
+    messages_parked?: number;
+    messages_delayed?: number;
+    messages_dead_lettering?: number;
+    oldest_message_age_ms?: number;
+    rules?: Rule[];
+    consumer_details?: Consumer[];
+  };
+export type Message = {
+  exchange: string;
+  routing_key: string;
+  redelivered: boolean;
+  properties: Fields & { headers?: Fields };
+  payload: string;
+  payload_bytes: number;
+  payload_encoding: string;
+  reason?: string;
+};
+export type Binding = {
+  vhost: string;
+  source: string;
+  destination: string;
+  destination_type: string;
+  routing_key: string;
+  arguments: Fields;
+  properties_key: string;
+};
+
+export type Client = Named & { user: string; node: string; state?: string };
+export type Connection = Client &
+  Stats & {
+    user_provided_name?: unknown;
+    channels?: number;
+    ssl_protocol?: string;
+    auth_mechanism: string;
+    timeout: number;
+    connected_at: number;
+    client_properties: Fields;
+  };
+export type Channel = Client & {
+  confirm: boolean;
+  transactional: boolean;
+  consumer_count: number;
+  prefetch_count: number;
+  messages_unacknowledged: number;
+  messages_unconfirmed: number;
+  message_stats: Stats;
+  connection_details: { name: string };
+  consumer_details?: Consumer[];
+};
+export type Consumer = {
+  consumer_tag: string;
+  queue: Named;
+  ack_required: boolean;
+  prefetch_count: number;
+  active: boolean;
+  channel_details: { name: string };
+};
+
+export type Vhost = Totals & {
+  name: string;
+  description: string;
+  default_queue_type: string;
+  protected_from_deletion: boolean;
+};
+export type User = {
+  name: string;
+  tags: string[];
+  password_hash: string;
+  hashing_algorithm: string;
+};
+export type Permission = {
+  user: string;
+  vhost: string;
+  exchange?: string;
+  configure?: string;
+  write: string;
+  read: string;
+};
+export type Policy = Named & {
+  pattern: string;
+  "apply-to": string;
+  priority: number;
+  definition: Fields;
+};
+export type Preview = {
+  matched: number;
+  outranked: number;
+  complete: boolean;
+  items: { name: string; kind: string; outranked_by: string | null }[];
+};
+export type Limits = { vhost?: string; user?: string; value: Record<string, number> };
+export type Imported = Fields & {
+  creates: Record<string, number>;
+  changes: Record<string, number>;
+  changed_users: { name: string; changes: string[] }[];
+  without_effect: { object: string; what: string }[];
+};
+export type Log = { node: string; lines: { text: string }[]; next: number; lost: number };
+
+export type End = {
+  name: string;
+  is_exchange: boolean;
+  bindings: number;
+  keys: string[];
+  rate?: number;
+  messages?: number;
+};
+export type Source = {
+  name: string;
+  type: string;
+  alternate: string | null;
+  rate: number;
+  end_count: number;
+  ends: End[];
+};
+export type Topology = { binding_count: number; exchange_count: number; exchanges: Source[] };
+export type Verdict = {
+  matched: boolean;
+  why: string;
+  destination: string;
+  destination_type: string;
+  routing_key: string;
+  arguments: Fields;
+};
+export type Step = {
+  exchange: string;
+  type: string;
+  via: string | { alternate_of?: string };
+  bindings: Verdict[];
+  alternate: string | null;
+  alternate_outcome: string | null;
+};
+export type Explanation = {
+  error: string | null;
+  unroutable: string | null;
+  queues: { name: string }[];
+  steps: Step[];
+};

@@ -1,0 +1,24 @@
+// The entry: shows the login form or the shell, whichever fits, and changes between them.
+
+import { token } from "./lib/api.js";
+import { reason } from "./lib/format.js";
+import { loadSession } from "./lib/session.js";
+import { Login } from "./parts/login.js";
+import { Shell } from "./parts/shell.js";
+
+/** @param {string} [note] The reason for asking for the password again. */
+async function start(note) {
+  if (!token.get()) return document.body.replaceChildren(new Login(start, note));
+  try {
+    await loadSession();
+    document.body.replaceChildren(new Shell());
+  } catch (error) {
+    if (token.get()) document.body.replaceChildren(new Login(start, reason(error)));
+  }
+}
+
+document.documentElement.dataset.theme = localStorage.getItem("warren.theme") ?? "auto";
+addEventListener("warren-logout", () => start("Your login has ended."));
+// Another tab has logged in or out.
+addEventListener("storage", (event) => event.key === token.key && start());
+start();

@@ -1,0 +1,105 @@
+// Requests to the node that served the page. Addresses are relative, for proxies that add a prefix.
+
+/** @typedef {Record<string, string | number | boolean | string[] | null | undefined>} Query */
+
+/** The node gives up after 15 s, and after 120 s for definitions. */
+const [PATIENCE_MS, DEFINITIONS_PATIENCE_MS] = [20_000, 130_000];
+
+export const token = {
+  key: "warren.token",
+  get: () => localStorage.getItem(token.key),
+  set: (/** @type {string} */ value) => localStorage.setItem(token.key, value),
+  drop() {
+    if (!token.get()) return;
+    localStorage.removeItem(token.key);
+    dispatchEvent(new Event("warren-logout"));
+  },
+};
+
+/** An answer other than success. */
+export class Refusal extends Error {
+  /** @param {number} status @param {string} reason */
+  constructor(status, reason) {
+    super(reason);
+    this.status = status;
+  }
+}
+
+/**
+ * A path whose names are escaped: path`queues/${vhost}/${name}`.
+ * @param {TemplateStringsArray} parts @param {string[]} names
+ */
+export function path(parts, ...names) {
+  // Browsers resolve dots even if they are escaped, and the request would hit another object.
+  const bad = names.find((name) => ["", ".", ".."].includes(name));
+  if (bad !== undefined) throw new Error(`A browser cannot address the name “${bad}”.`);
+  return String.raw({ raw: parts }, ...names.map(encodeURIComponent));
+}
+
+/** @param {Query} query */
+export function search(query) {
+  const all = new URLSearchParams();
+  for (const [name, values] of Object.entries(query)) {
+    for (const value of [values ?? []].flat()) all.append(name, String(value));
+  }
+  return all.size ? `?${all}` : "";
+}
+
+/**
+ * @param {string} method @param {string} target
+ * @param {object} [body] @param {Record<string, string>} [headers]
+ * @returns {Promise<Response>}
+ */
+export async function send(method, target, body, headers) {
+  const shown = token.get();
+  const patience = target.startsWith("definitions") ? DEFINITIONS_PATIENCE_MS : PATIENCE_MS;
+  const response = await fetch(`api/${target}`, {
+    method,
+    body: body instanceof Blob ? body : JSON.stringify(body),
+    headers: { authorization: `Bearer ${shown}`, "x-requested-with": "warren", ...headers },
+    cache: "no-store",
+    signal: AbortSignal.timeout(patience),
+  }).catch(() => {
+    throw new Error("The node does not answer.");
+  });
+  if (response.ok) return response;
+  // A missing permission has the same status as a login that has ended.
+  if (response.status === 401 && shown === token.get()) {
+    if (target !== "session") await send("GET", "session");
+    else if (method !== "POST") token.drop();
+  }
+  const answer = await response.json().catch(() => ({}));
+  throw new Refusal(response.status, answer.reason ?? `The answer was ${response.status}.`);
+}
+
+/** @template T @param {string} target @param {Query} query @returns {Promise<T>} */
+export async function get(target, query = {}) {
+  return (await send("GET", target + search(query))).json();
+}
+
+/** @template T @param {string} target @param {object} body @returns {Promise<T>} */
+export async function post(target, body = {}) {
+  return (await send("POST", target, body)).json();
+}
+
+/**
+ * Saves an object, and words the outcome with whatever the node keeps without an effect.
+ * @param {string} target @param {object} body
+ */
+export async function put(target, body) {
+  const idle = (await send("PUT", target, body)).headers.get("warren-without-effect");
+  return idle ? `Saved, but without effect: ${idle}` : "Saved.";
+}
+
+/**
+ * Parses JSON and keeps the digits of 64-bit numbers, where the browser can: ids in headers.
+ * @param {string} text
+ */
+export function parseExactly(text) {
+  /** @type {(key: string, value: unknown, context?: {source: string}) => unknown} */
+  const keep = (_, value, context) => {
+    const isRounded = Number.isInteger(value) && !Number.isSafeInteger(value);
+    return isRounded && context ? Reflect.get(JSON, "rawJSON")(context.source) : value;
+  };
+  return JSON.parse(text, keep);
+}

@@ -1,0 +1,49 @@
+// Numbers and values in words. A number that is not known is a dash, never a zero.
+
+/** @import { Stats } from "../api.js" */
+
+const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const fine = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+export const compact = new Intl.NumberFormat("en", { notation: "compact" }).format;
+
+/** @param {number | undefined} value */
+export const number = (value) => (value == null ? "–" : (value < 10 ? fine : whole).format(value));
+
+/** @param {number} count @param {string} noun */
+export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+
+/** @param {Stats | undefined} stats @param {string} name */
+export const rate = (stats, name) => stats?.[`${name}_details`]?.rate ?? 0;
+
+/** @param {number | undefined} value */
+export function bytes(value) {
+  if (value == null) return "–";
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(value, 1)) / 10));
+  return `${number(value / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+/** @param {number} ms */
+export function duration(ms) {
+  const units = Object.entries({ d: 86_400_000, h: 3_600_000, min: 60_000, s: 1000 });
+  const [unit, size] = units.find(([, size]) => ms >= size) ?? ["ms", 1];
+  return `${number(ms / size)} ${unit}`;
+}
+
+/** @param {unknown} value */
+export const plain = (value) => (typeof value === "string" ? value : JSON.stringify(value));
+
+/** @param {unknown} error */
+export const reason = (error) => (error instanceof Error ? error.message : String(error));
+
+/**
+ * Cuts the middle out: names mostly differ at their ends.
+ * @param {string} text @param {number} most
+ */
+export function shortened(text, most) {
+  const [letters, half] = [[...text], Math.floor(most / 2)];
+  if (letters.length <= most) return text;
+  return `${letters.slice(0, half).join("")}…${letters.slice(1 - half).join("")}`;
+}
+
+/** @param {string} name The default exchange has this name in paths and permissions. */
+export const exchangeName = (name) => name || "amq.default";

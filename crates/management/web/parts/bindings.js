@@ -1,0 +1,97 @@
+// The bindings of a queue or an exchange, with binding and unbinding.
+
+/** @import { Binding, Page, Permitted } from "../api.js" */
+/** @import { View } from "../lib/view.js" */
+import { path, send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { exchangeName } from "../lib/format.js";
+import { ask, destroyButton } from "./dialog.js";
+import { input, pairsField, readPairs, select } from "./fields.js";
+import { Listing } from "./listing.js";
+import { badge, button, card, code, exchangeLink, link, pairs } from "./widgets.js";
+
+/** @param {Page<Binding>} page The names whose permissions decide on its buttons. */
+export const namesIn = (page) => page.items.flatMap((b) => [b.source, b.destination]);
+
+export class Bindings {
+  /**
+   * @param {Pick<View<unknown>, "names" | "query" | "choose">} view
+   * @param {"queue" | "source" | "destination"} role The part that the view's object has in them.
+   */
+  constructor(view, role) {
+    this.vhost = view.names[0];
+    this.name = view.names[1];
+    this.role = role;
+    /** @type {Listing<Binding>} */
+    this.listing = new Listing(view, `${role}-`, 20);
+  }
+
+  load() {
+    const { vhost, name, role } = this;
+    if (role === "queue") return this.listing.load(path`queues/${vhost}/${name}/bindings`);
+    return this.listing.load(path`exchanges/${vhost}/${name}/bindings/${role}`);
+  }
+
+  /** @param {string} title @param {Page<Binding>} page @param {Permitted} may */
+  card(title, page, may) {
+    const isSource = this.role === "source";
+    const binds =
+      may[isSource ? "read" : "write"].includes(this.name) && this.name !== "amq.default";
+    const body = this.listing.table(page, "bindings", [
+      isSource
+        ? { title: "To", cell: (b) => destination(b.vhost, b) }
+        : { title: "From", cell: (b) => exchangeLink(b.vhost, b.source) },
+      { title: "Key", cell: (b) => code(b.routing_key) },
+      { title: "Arguments", cell: (b) => pairs(b.arguments), wide: true },
+      { title: "", cell: (b) => unbindButton(b, may), end: true },
+    ]);
+    return card(title, body, this.listing.pager(page), binds && button("Bind", () => this.#bind()));
+  }
+
+  #bind() {
+    const { vhost, name, role } = this;
+    const other =
+      role === "source"
+        ? [
+            input("To", "to", { required: true }),
+            select("Kind", "kind", [
+              ["q", "queue"],
+              ["e", "exchange"],
+            ]),
+          ]
+        : input("From exchange", "from", { required: true });
+    ask({
+      title: `Bind “${name}”`,
+      verb: "Bind",
+      body: [
+        h("div", "beside", other),
+        input("Binding key", "key"),
+        pairsField("Arguments", "arguments", ["x-match"]),
+      ],
+      async act(form) {
+        const { from = name, to = name, kind = role === "queue" ? "q" : "e" } = form;
+        const body = { routing_key: form.key, arguments: readPairs(form.arguments) };
+        await send("POST", path`bindings/${vhost}/e/${from}/${kind}/${to}`, body);
+        return "Bound.";
+      },
+    });
+  }
+}
+
+/** @param {string} vhost @param {Pick<Binding, "destination" | "destination_type">} of */
+export function destination(vhost, { destination, destination_type: kind }) {
+  return h("span", "row", link(`${kind}s`, vhost, destination), kind === "exchange" && badge(kind));
+}
+
+/** @param {Binding} binding @param {Permitted} may */
+function unbindButton(binding, may) {
+  const { vhost, source, destination, destination_type, routing_key, properties_key } = binding;
+  if (!source || !may.read.includes(source) || !may.write.includes(destination)) return false;
+  return destroyButton(
+    "Unbind",
+    `“${destination}” from “${exchangeName(source)}”`,
+    `The binding with key “${routing_key}” routes no more messages.`,
+    () =>
+      path`bindings/${vhost}/e/${source}/${destination_type[0]}/${destination}/${properties_key}`,
+  );
+}

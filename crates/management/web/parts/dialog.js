@@ -1,0 +1,113 @@
+// Changes: a form that asks, and a word on the outcome. Dialogs lie outside the view, so that a
+// refresh never changes what is about to be confirmed.
+
+/** @import { Content } from "../lib/dom.js" */
+import { send } from "../lib/api.js";
+import { h, update } from "../lib/dom.js";
+import { reason } from "../lib/format.js";
+import { TYPING_MS } from "../lib/view.js";
+import { valuesOf } from "./fields.js";
+import { button } from "./widgets.js";
+
+const TOAST_MS = 6000;
+
+/**
+ * @typedef {object} Question
+ * @property {string} title
+ * @property {Content} body
+ * @property {string} verb
+ * @property {boolean} [destroys]
+ * @property {(values: Record<string, string>) => Promise<string>} act Answers with the outcome.
+ * @property {(values: Record<string, string>) => Promise<Content>} [preview] Follows the typing.
+ */
+
+/** @param {Question} question */
+export function ask({ title, body, verb, destroys, act, preview }) {
+  const failure = h("p", { class: "failure", role: "alert" });
+  const outlook = h("div", { class: "preview", "aria-live": "polite" });
+  const submit = h("button", destroys ? "primary danger" : "primary", verb);
+  const footer = h(
+    "footer",
+    "row",
+    button("Cancel", () => dialog.close()),
+    submit,
+  );
+  const form = h("form", "", h("h2", "", title), body, preview && outlook, failure, footer);
+  /** @type {HTMLDialogElement} */
+  const dialog = h("dialog", { "aria-label": title, onclose: () => dialog.remove() }, form);
+  form.onsubmit = async (event) => {
+    event.preventDefault();
+    submit.disabled = true;
+    try {
+      changed(await act(valuesOf(form)));
+      dialog.close();
+    } catch (error) {
+      if (dialog.open) failure.textContent = reason(error);
+      else toast(reason(error));
+    }
+    submit.disabled = false;
+  };
+  if (preview) follow(form, outlook, preview);
+  document.body.append(dialog);
+  dialog.showModal();
+}
+
+/** @param {HTMLFormElement} form @param {Element} into @param {Required<Question>["preview"]} preview */
+function follow(form, into, preview) {
+  let timer = 0;
+  const show = async () => {
+    const mine = timer;
+    const content = await preview(valuesOf(form)).catch((e) => h("pre", "failure", reason(e)));
+    if (mine === timer) update(into, content);
+  };
+  form.oninput = () => {
+    clearTimeout(timer);
+    timer = setTimeout(show, TYPING_MS);
+  };
+  show();
+}
+
+/**
+ * A button that asks before it sends a DELETE.
+ * @param {string} verb @param {string} object @param {string} consequence
+ * @param {() => string} target @param {string} [next] The address to go on to.
+ */
+export function destroyButton(verb, object, consequence, target, next) {
+  const act = async () => {
+    await send("DELETE", target());
+    if (next) location.hash = next;
+    return `Done: ${verb.toLowerCase()} ${object}.`;
+  };
+  const title = `${verb} ${object}?`;
+  return button(
+    verb,
+    () => ask({ title, body: h("p", "", consequence), verb, destroys: true, act }),
+    "danger",
+  );
+}
+
+/**
+ * A button for an action that needs no question.
+ * @param {string} label @param {() => Promise<string | undefined>} act
+ */
+export function actionButton(label, act) {
+  return button(label, () =>
+    act().then(
+      (said) => said && changed(said),
+      (error) => toast(reason(error)),
+    ),
+  );
+}
+
+/** @param {string} outcome */
+function changed(outcome) {
+  toast(outcome);
+  dispatchEvent(new Event("warren-change"));
+}
+
+/** @param {string} text */
+function toast(text) {
+  const note = h("p", "", text);
+  document.querySelector(".toasts")?.replaceChildren(note);
+  setTimeout(() => note.remove(), TOAST_MS);
+}

@@ -1,0 +1,93 @@
+// The fields of forms.
+
+/** @import { Fields } from "../api.js" */
+/** @import { Attributes } from "../lib/dom.js" */
+import { parseExactly } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { scope, vhosts } from "../lib/session.js";
+import { button } from "./widgets.js";
+
+/** @param {string} label @param {Element} control */
+export function field(label, control) {
+  control.setAttribute("aria-label", label);
+  return h("label", "field", h("span", "", label), control);
+}
+
+/** @param {string} label @param {string} name @param {Attributes} [more] */
+export function input(label, name, more) {
+  const literal = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
+  return field(label, h("input", { name, ...literal, ...more }));
+}
+
+/**
+ * @param {string} label @param {string} name
+ * @param {(string | string[])[]} options Values, or pairs of a value and its words.
+ * @param {string | null} [chosen] @param {Attributes} [more]
+ */
+export function select(label, name, options, chosen, more) {
+  const all = options.map((option) => {
+    const [value, words = value] = [option].flat();
+    return h("option", { value, selected: value === chosen }, words);
+  });
+  return field(label, h("select", { name, ...more }, all));
+}
+
+export const vhostField = (among = vhosts()) => select("Virtual host", "vhost", among, scope.get());
+
+/** @param {string} [fixed] The name of an object that exists. */
+export function nameField(fixed) {
+  return input("Name", "name", { required: true, value: fixed, readonly: !!fixed });
+}
+
+/** @param {string} label @param {string} name */
+export function checkbox(label, name, checked = false) {
+  return h("label", "row", h("input", { type: "checkbox", name, checked }), label);
+}
+
+/**
+ * A field table as lines of `name = value`, which `readPairs` reads.
+ * @param {string} label @param {string} name @param {string[]} offered @param {Fields} given
+ */
+export function pairsField(label, name, offered = [], given = {}) {
+  const lines = Object.entries(given).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
+  const placeholder = "name = value, one a line";
+  const area = h("textarea", { name, rows: 2, spellcheck: "false", placeholder }, lines.join("\n"));
+  const add = (/** @type {string} */ key) => {
+    area.value = `${area.value.trimEnd()}\n${key} = `.trimStart();
+    area.focus();
+  };
+  const chips = offered.map((key) => button(key, () => add(key), "chip"));
+  return h("div", "field", field(label, area), chips.length > 0 && h("div", "row", chips));
+}
+
+/** @param {string} text @returns {[string, string][]} */
+export function splitPairs(text) {
+  return text
+    .split("\n")
+    .filter((line) => line.trim())
+    .map((line) => {
+      const at = line.indexOf("=");
+      if (at < 1) throw new Error(`“${line}” is not of the form name = value.`);
+      return [line.slice(0, at).trim(), line.slice(at + 1).trim()];
+    });
+}
+
+/**
+ * A value is JSON if it can be read as such, and else a string.
+ * @param {string} text @returns {Fields}
+ */
+export function readPairs(text) {
+  const typed = (/** @type {string} */ value) => {
+    try {
+      return parseExactly(value);
+    } catch {
+      return value;
+    }
+  };
+  return Object.fromEntries(splitPairs(text).map(([name, value]) => [name, typed(value)]));
+}
+
+/** @param {HTMLFormElement} form */
+export function valuesOf(form) {
+  return Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, String(value)]));
+}

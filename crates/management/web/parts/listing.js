@@ -1,0 +1,104 @@
+// Long lists: the node searches, sorts and cuts them into pages, so that their length costs the
+// browser nothing.
+
+/** @import { Page } from "../api.js" */
+/** @import { View } from "../lib/view.js" */
+/** @import { Column } from "./table.js" */
+import { get, Refusal } from "../lib/api.js";
+import { h, withValue } from "../lib/dom.js";
+import { number } from "../lib/format.js";
+import { TYPING_MS } from "../lib/view.js";
+import { table } from "./table.js";
+
+/** @template Row */
+export class Listing {
+  /**
+   * @param {Pick<View<unknown>, "query" | "choose">} view
+   * @param {string} prefix Tells the lists of one view apart in its address.
+   */
+  constructor(view, prefix = "", size = 50) {
+    this.view = view;
+    this.prefix = prefix;
+    this.size = size;
+  }
+
+  /** @param {string} name */
+  #chosen(name) {
+    return this.view.query.get(this.prefix + name);
+  }
+
+  /** @param {Record<string, string>} changes */
+  #choose(changes, delayMs = 0) {
+    const own = Object.entries({ page: "", ...changes }).map(([k, v]) => [this.prefix + k, v]);
+    this.view.choose(Object.fromEntries(own), delayMs);
+  }
+
+  /** @param {string} target @returns {Promise<Page<Row>>} */
+  async load(target) {
+    const [name, page] = [this.#chosen("name"), this.#chosen("page")];
+    try {
+      return await get(target, {
+        page: page ?? 1,
+        page_size: this.size,
+        name,
+        use_regex: name?.startsWith("^"),
+        sort: this.#chosen("sort"),
+        sort_reverse: this.#chosen("reverse"),
+      });
+    } catch (error) {
+      if (!(page && error instanceof Refusal && error.status === 400)) throw error;
+      // The list has become shorter than the chosen page.
+      this.view.query.delete(`${this.prefix}page`);
+      return this.load(target);
+    }
+  }
+
+  /** @param {Page<Row>} page @param {string} things @param {(Column<Row> | false)[]} columns */
+  card(page, things, columns) {
+    const head = h("header", "", this.search(things), this.pager(page));
+    return h("section", "card", head, this.table(page, things, columns));
+  }
+
+  /** @param {string} things */
+  search(things) {
+    return h("input", {
+      type: "search",
+      placeholder: `Find ${things}`,
+      "aria-label": `Find ${things}`,
+      title: "A part of the name, or a regular expression that begins with ^",
+      value: this.#chosen("name"),
+      oninput: withValue((name) => this.#choose({ name }, TYPING_MS)),
+    });
+  }
+
+  /** @param {Page<Row>} page @param {string} things @param {(Column<Row> | false)[]} columns */
+  table(page, things, columns) {
+    return table(page.items, `No ${things}${page.total_count ? " match" : ""}.`, columns, {
+      by: this.#chosen("sort") ?? "",
+      reverse: !!this.#chosen("reverse"),
+      change: (sort, reverse) => this.#choose({ sort, reverse: reverse ? "true" : "" }),
+    });
+  }
+
+  /** @param {Page<Row>} page */
+  pager({ page, page_count, filtered_count, items }) {
+    if (page_count <= 1) return false;
+    const before = (page - 1) * this.size;
+    /** @type {(sign: string, label: string, to: number) => Element} */
+    const turn = (sign, label, to) => {
+      const onclick = () => this.#choose({ page: String(to) });
+      return h(
+        "button",
+        { "aria-label": label, disabled: to < 1 || to > page_count, onclick },
+        sign,
+      );
+    };
+    return h(
+      "div",
+      "row muted",
+      `${number(before + 1)}–${number(before + items.length)} of ${number(filtered_count)}`,
+      turn("‹", "Previous page", page - 1),
+      turn("›", "Next page", page + 1),
+    );
+  }
+}

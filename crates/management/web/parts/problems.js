@@ -1,0 +1,147 @@
+// The cluster's troubles in words, each with its remedy; the worst come first.
+
+/** @import { History, Member, Overview, Ring } from "../api.js" */
+import { bytes, counted, number, rate } from "../lib/format.js";
+import { link, notice } from "./widgets.js";
+
+/** A queue without a consumer is worth a word from this length on. */
+const UNATTENDED_MIN = 1000;
+
+/**
+ * @typedef {object} Findings
+ * @property {Overview} overview
+ * @property {History} history
+ * @property {Member[]} nodes Empty for users who may not see them.
+ * @property {Ring | undefined} ring
+ * @property {string[]} checks The reasons why those of `CHECKS` have failed, or empty texts.
+ */
+
+/** Health checks that every user may ask for. */
+export const CHECKS = [
+  "health",
+  "health/checks/alarms",
+  "health/checks/certificate-expiration/2/weeks",
+];
+
+/** @param {Findings} findings */
+export function problems(findings) {
+  const all = [
+    ...ofCluster(findings),
+    ...findings.nodes.flatMap((node) => [...ofNode(node, findings.nodes)]),
+    ...ofMessages(findings),
+  ];
+  const well = findings.nodes.length
+    ? "Every node runs, every shard has a leader, and no publisher is blocked."
+    : "This node serves clients, and no publisher is blocked.";
+  return all.length ? all : [notice("good", "All is well", well)];
+}
+
+/** @param {Findings} findings */
+function* ofCluster({ checks: [unhealthy, alarm, expiry], nodes, ring, overview }) {
+  if (unhealthy)
+    yield notice(
+      "bad",
+      "This node serves no clients",
+      `It says: ${unhealthy}. Use another node, and start those that are down.`,
+    );
+  const up = nodes.filter(({ running }) => running).map(({ name }) => name);
+  const unled = ring?.placements.filter(({ leader }) => !leader || !up.includes(leader)).length;
+  if (unled)
+    yield notice(
+      "bad",
+      `${counted(unled, "shard")} without a leader`,
+      "Their queues take and give nothing. If that lasts, start the nodes that are down: a shard needs a majority of its replicas.",
+    );
+  if (expiry)
+    yield notice(
+      "warn",
+      "A certificate of this node expires within two weeks",
+      "Renew it: links and clients refuse one that has expired.",
+    );
+  // Monitors are told node by node.
+  if (nodes.length) return;
+  if (alarm)
+    yield notice(
+      "bad",
+      "Publishers are blocked",
+      "A node is low on memory or disk. Consume or purge long queues, and tell an operator.",
+    );
+  if (overview.silent_nodes.length)
+    yield notice(
+      "warn",
+      "A node does not answer",
+      "The numbers lack its queues until others take them over.",
+    );
+}
+
+/** @param {Member} node @param {Member[]} nodes */
+function* ofNode(node, nodes) {
+  const { name } = node;
+  if (!node.running) {
+    yield notice(
+      "bad",
+      `${name} is down`,
+      `Start it again, and stop no other node meanwhile. If it is gone for good, run “warrenctl cluster forget ${name}”.`,
+    );
+    return;
+  }
+  if (node.mem_alarm)
+    yield notice(
+      "bad",
+      `${name} is low on memory: publishers are blocked`,
+      "Consume or purge the longest queues, or raise the node's memory limit.",
+    );
+  if (node.disk_free_alarm)
+    yield notice(
+      "bad",
+      `${name} is low on disk: publishers are blocked`,
+      `Make room until more than ${bytes(node.disk_free_limit)} are free.`,
+    );
+  if (!node.serves_clients)
+    yield notice(
+      "warn",
+      `${name} is catching up or cut off`,
+      "It serves no clients meanwhile. If that lasts, read its log.",
+    );
+  if (node.fd_total && node.fd_used > 0.9 * node.fd_total)
+    yield notice(
+      "warn",
+      `${name} is running out of file descriptors`,
+      "Raise its limit of open files, or look for clients that leak connections.",
+    );
+  if (node.being_drained)
+    yield notice(
+      "warn",
+      `${name} is drained`,
+      `After the maintenance, run “warrenctl cluster revive ${name}”.`,
+    );
+  for (const other of nodes.filter((other) => other.running && other.name > name)) {
+    if (node.cluster_links.some((link) => link.name === other.name)) continue;
+    yield notice(
+      "warn",
+      `${name} has no link to ${other.name}`,
+      "Check that UDP passes between their cluster ports.",
+    );
+  }
+}
+
+/** @param {Findings} findings */
+function* ofMessages({ overview, history }) {
+  const dropped = rate(overview.message_stats, "drop_unroutable");
+  if (dropped >= 0.1)
+    yield notice("warn", `Messages that reach no queue are dropped: ${number(dropped)} a second`, [
+      "Try their routing key in the ",
+      link("topology"),
+      ", then add a binding or an alternate exchange.",
+    ]);
+  const unattended = history.busiest.filter(
+    (q) => q.ready >= UNATTENDED_MIN && !q.consumers && !q.deliver,
+  );
+  for (const { vhost, name, ready } of unattended.slice(0, 3)) {
+    yield notice("warn", `${number(ready)} messages wait without a consumer`, [
+      "Start a consumer of ",
+      link("queues", vhost, name),
+      ", or bound its length with a policy.",
+    ]);
+  }
+}

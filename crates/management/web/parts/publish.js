@@ -1,0 +1,64 @@
+// Publishing one message.
+
+import { path, post } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { ask } from "./dialog.js";
+import { checkbox, field, input, pairsField, readPairs, splitPairs } from "./fields.js";
+import { button } from "./widgets.js";
+
+const PROPERTIES = [
+  "content_type",
+  "message_id",
+  "correlation_id",
+  "reply_to",
+  "expiration",
+  "priority",
+];
+/** All other properties are strings, even `expiration`. */
+const NUMBERS = ["priority", "timestamp", "delivery_mode"];
+
+/** @param {string} vhost @param {string} exchange @param {string} [queue] Fixes the routing key. */
+export function publishButton(vhost, exchange, queue) {
+  const open = () =>
+    ask({
+      title: `Publish to “${queue ?? exchange}”`,
+      verb: "Publish",
+      body: [
+        !queue && input("Routing key", "key"),
+        field("Payload", h("textarea", { name: "payload", rows: 5, spellcheck: "false" })),
+        h(
+          "div",
+          "beside",
+          checkbox("Persistent", "persistent", true),
+          checkbox("Decode from base64", "base64"),
+        ),
+        pairsField("Headers", "headers"),
+        pairsField("Properties", "properties", PROPERTIES),
+      ],
+      async act(form) {
+        const { routed } = await post(path`exchanges/${vhost}/${exchange}/publish`, {
+          routing_key: queue ?? form.key,
+          payload: form.payload,
+          payload_encoding: form.base64 ? "base64" : "string",
+          properties: properties(form),
+        });
+        if (!routed) throw new Error("The message was published, but reached no queue.");
+        return "Published.";
+      },
+    });
+  return button("Publish", open, "primary");
+}
+
+/** @param {Record<string, string>} form */
+function properties(form) {
+  const typed = readPairs(form.properties);
+  const given = splitPairs(form.properties).map(([name, text]) => [
+    name,
+    NUMBERS.includes(name) ? typed[name] : text,
+  ]);
+  return {
+    delivery_mode: form.persistent ? 2 : 1,
+    headers: readPairs(form.headers),
+    ...Object.fromEntries(given),
+  };
+}

@@ -1,0 +1,102 @@
+// The buttons that act on a queue and its messages, as far as the user may press them.
+
+/** @import { Permitted, Queue } from "../api.js" */
+import { path, post, send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { counted, number } from "../lib/format.js";
+import { address } from "../lib/view.js";
+import { actionButton, ask, destroyButton } from "./dialog.js";
+import { input, select } from "./fields.js";
+import { publishButton } from "./publish.js";
+import { table } from "./table.js";
+import { button } from "./widgets.js";
+
+const REASONS = [["", "Any"], "rejected", "expired", "maxlen", "delivery_limit"];
+
+/** @param {Queue} queue */
+const target = (queue, below = "") => path`queues/${queue.vhost}/${queue.name}` + below;
+/** @param {Queue} queue */
+const named = (queue) => `queue “${queue.name}” in ${queue.vhost}`;
+/** @param {string} verb @param {{messages: number}} answer */
+const outcome = (verb, { messages }) => `${verb} ${counted(messages, "message")}.`;
+
+/** @param {Queue} queue @param {Permitted} may */
+export function queueActions(queue, may) {
+  const configures = may.configure.includes(queue.name) && !queue.exclusive;
+  const loss = `Its messages (${number(queue.messages)}) and bindings are lost for good, and its consumers (${number(queue.consumers)}) are cancelled.`;
+  return [
+    may.write.includes("amq.default") && publishButton(queue.vhost, "amq.default", queue.name),
+    configures && pauseButton(queue),
+    configures &&
+      destroyButton("Delete", named(queue), loss, () => target(queue), address("queues")),
+  ];
+}
+
+/** @param {Queue} queue @param {Permitted} may Its user reads the queue. */
+export function messageActions(queue, may) {
+  const publishes = may.write.includes("amq.default");
+  const loss = `Its ready messages (${number(queue.messages_ready)}) are lost for good. Those that consumers hold stay.`;
+  return [
+    publishes && button("Move", () => move(queue, "/move")),
+    publishes && button("Return dead letters", () => returnDeadLetters(queue)),
+    destroyButton("Purge", named(queue), loss, () => target(queue, "/contents")),
+  ];
+}
+
+/** @param {Queue} queue @param {Permitted} may Its user reads the queue. */
+export function parkedActions(queue, may) {
+  const parked = `${counted(queue.messages_parked ?? 0, "parked message")} of ${named(queue)}`;
+  return [
+    actionButton("Return to the queue", async () =>
+      outcome("Returned", await post(target(queue, "/parked/return"))),
+    ),
+    may.write.includes("amq.default") && button("Move", () => move(queue, "/parked/move")),
+    destroyButton("Discard", parked, "They are lost for good.", () => target(queue, "/parked")),
+  ];
+}
+
+/** @param {Queue} queue */
+function pauseButton(queue) {
+  return actionButton(queue.paused ? "Resume" : "Pause", async () => {
+    await send(queue.paused ? "DELETE" : "PUT", target(queue, "/pause"));
+    return queue.paused ? "Resumed." : "Paused.";
+  });
+}
+
+/** @param {Queue} queue @param {"/move" | "/parked/move"} route */
+function move(queue, route) {
+  ask({
+    title: `Move ${route === "/move" ? "ready" : "parked"} messages out of ${named(queue)}`,
+    verb: "Move",
+    body: [
+      input("To queue", "queue", { required: true }),
+      route === "/move" &&
+        input("How many", "count", { type: "number", min: 1, placeholder: "All" }),
+    ],
+    async act(form) {
+      const count = form.count ? Number(form.count) : undefined;
+      return outcome("Moved", await post(target(queue, route), { queue: form.queue, count }));
+    },
+  });
+}
+
+/** @param {Queue} queue */
+function returnDeadLetters(queue) {
+  /** @type {(reason: string, dry_run: boolean) => Promise<{messages: number, queues: Record<string, number>}>} */
+  const run = (reason, dry_run) =>
+    post(target(queue, "/return"), { reason: reason || undefined, dry_run });
+  ask({
+    title: `Return the dead letters in ${named(queue)}`,
+    verb: "Return",
+    body: [
+      h("p", "", "Each goes back to the queue where it died."),
+      select("Reason", "reason", REASONS),
+    ],
+    preview: async ({ reason }) =>
+      table(Object.entries((await run(reason, true)).queues), "No message would go back.", [
+        { title: "Back to", cell: ([name]) => name },
+        { title: "Messages", count: ([, count]) => count },
+      ]),
+    act: async ({ reason }) => outcome("Returned", await run(reason, false)),
+  });
+}

@@ -1,0 +1,148 @@
+// The frame around the views: navigation, the choice of virtual host and theme, and the address.
+
+/** @import { AnyView, Section } from "../sections.js" */
+import { h, svg, update, withValue } from "../lib/dom.js";
+import { has, loadSession, logOut, scope, session, vhosts } from "../lib/session.js";
+import { address } from "../lib/view.js";
+import { GROUPS } from "../sections.js";
+import { select } from "./fields.js";
+import { button, notice } from "./widgets.js";
+
+const THEMES = ["auto", "light", "dark"];
+
+export class Shell extends HTMLElement {
+  #side = h("aside");
+  #main = h("main", { tabindex: -1 });
+  #listening = new AbortController();
+  /** @type {AnyView | undefined} */
+  #view;
+
+  connectedCallback() {
+    const { signal } = this.#listening;
+    addEventListener("hashchange", () => this.#go(), { signal });
+    addEventListener("warren-change", () => this.#refresh(), { signal });
+    addEventListener("visibilitychange", () => document.hidden || this.#refresh(), { signal });
+    addEventListener("resize", () => this.#view?.draw(), { signal });
+    addEventListener("keydown", (event) => this.#findOnSlash(event), { signal });
+    this.append(this.#side, this.#main, h("div", { class: "toasts", role: "status" }));
+    this.#go();
+  }
+
+  disconnectedCallback() {
+    this.#listening.abort();
+  }
+
+  #go() {
+    document.querySelector("dialog")?.close();
+    this.#show();
+    this.#main.focus();
+    this.#side
+      .querySelector("[aria-current]")
+      ?.scrollIntoView({ block: "nearest", inline: "center" });
+    scrollTo(0, 0);
+  }
+
+  #show() {
+    const { section, names, query } = place();
+    const Kind = (names.length && section?.one) || section?.all;
+    this.#view = Kind && new Kind(names, query);
+    this.#main.replaceChildren(this.#view ?? notice("warn", "There is no such view for you."));
+    document.title = [names.at(-1), section?.title, "Warren"].filter(Boolean).join(" · ");
+    this.#drawSide();
+  }
+
+  async #refresh() {
+    // A change may have been one of the user's own rights. The view tells of a failure.
+    await loadSession().catch(console.warn);
+    if (!this.isConnected) return;
+    this.#drawSide();
+    this.#view?.refresh();
+  }
+
+  #drawSide() {
+    const onchange = withValue((vhost) => {
+      scope.set(vhost);
+      history.replaceState(null, "", address(place().section?.name ?? ""));
+      this.#show();
+    });
+    const theme = document.documentElement.dataset.theme ?? "auto";
+    update(
+      this.#side,
+      h(
+        "div",
+        "brand",
+        h("img", { src: "web/logo.svg", alt: "", width: 32, height: 32 }),
+        h(
+          "div",
+          "",
+          h("strong", "", "Warren"),
+          h("small", "", `${session.name} at ${session.node}`),
+        ),
+      ),
+      select("Scope", "scope", [["", "All virtual hosts"], ...vhosts()], scope.get(), { onchange }),
+      h(
+        "nav",
+        "",
+        GROUPS.map((group) => h("div", "", group.filter(isAllowed).map(entry))),
+      ),
+      h(
+        "footer",
+        "row",
+        button(`Theme: ${theme}`, () => this.#leaveTheme(theme)),
+        button("Log out", logOut),
+      ),
+    );
+  }
+
+  /** @param {string} theme */
+  #leaveTheme(theme) {
+    const next = THEMES[(THEMES.indexOf(theme) + 1) % THEMES.length];
+    localStorage.setItem("warren.theme", next);
+    document.documentElement.dataset.theme = next;
+    this.#drawSide();
+  }
+
+  /** @param {KeyboardEvent} event */
+  #findOnSlash(event) {
+    if (event.key !== "/" || document.activeElement?.matches("input, textarea, select")) return;
+    const field = this.#main.querySelector("input[type=search]");
+    if (!(field instanceof HTMLElement)) return;
+    event.preventDefault();
+    field.focus();
+  }
+}
+
+/** @param {Section} section */
+const isAllowed = ({ tag }) => !tag || has(tag);
+
+/** @param {Section} section */
+function entry(section) {
+  const icon = svg(
+    "svg",
+    { viewBox: "0 0 16 16", "aria-hidden": "true" },
+    svg("path", { d: section.icon }),
+  );
+  const current = section === place().section && "page";
+  return h("a", { href: address(section.name), "aria-current": current }, icon, section.title);
+}
+
+/** The section, the names and the state that the address holds. */
+function place() {
+  const [path, rest] = location.hash.slice(2).split("?");
+  const query = new URLSearchParams(rest);
+  try {
+    const [first, ...names] = path.split("/").map(decodeURIComponent);
+    return {
+      section: GROUPS.flat()
+        .filter(isAllowed)
+        .find(({ name }) => name === first),
+      names,
+      query,
+    };
+  } catch {
+    // An address with a broken escape leads nowhere.
+    return { names: [], query };
+  }
+}
+
+customElements.define("warren-shell", Shell);

@@ -1,0 +1,86 @@
+// Tables of rows that are at hand.
+
+/** @import { Content } from "../lib/dom.js" */
+import { h } from "../lib/dom.js";
+import { number } from "../lib/format.js";
+import { scope } from "../lib/session.js";
+import { empty } from "./widgets.js";
+
+/**
+ * @template Row
+ * @typedef {object} Column
+ * @property {string} title
+ * @property {(row: Row) => Content} [cell]
+ * @property {(row: Row) => number | undefined} [count] A number, instead of a cell.
+ * @property {string} [sort] The field that the API sorts it by.
+ * @property {boolean} [wide] Whether phones do without it.
+ * @property {boolean} [end] Whether it is set flush right, as numbers are.
+ */
+/** @typedef {{by: string, reverse: boolean, change(by: string, reverse: boolean): void}} Order */
+
+const ROWS_MAX = 200;
+
+/**
+ * @template Row
+ * @param {Row[]} rows @param {string} ifNone
+ * @param {(Column<NoInfer<Row>> | false)[]} wanted @param {Order} [order]
+ */
+export function table(rows, ifNone, wanted, order) {
+  if (!rows.length) return empty(ifNone);
+  const columns = wanted.filter((column) => column !== false);
+  const line = (/** @type {Row} */ row) =>
+    h(
+      "tr",
+      "",
+      columns.map((column) => cell(column, row)),
+    );
+  return h(
+    "div",
+    "scrolls",
+    h(
+      "table",
+      "",
+      h(
+        "thead",
+        "",
+        h(
+          "tr",
+          "",
+          columns.map((column) => head(column, order)),
+        ),
+      ),
+      h("tbody", "", rows.slice(0, ROWS_MAX).map(line)),
+    ),
+    rows.length > ROWS_MAX && empty(`${number(rows.length - ROWS_MAX)} more are not shown.`),
+  );
+}
+
+/** @template Row @param {Column<Row>} column */
+const classes = ({ count, end, wide }) => `${count || end ? "end" : ""} ${wide ? "wide" : ""}`;
+
+/** @template Row @param {Column<Row>} column @param {Row} row */
+function cell(column, row) {
+  if (!column.count) return h("td", classes(column), column.cell?.(row));
+  const value = column.count(row);
+  return h("td", `${classes(column)} ${value ? "" : "muted"}`, number(value));
+}
+
+/** @template Row @param {Column<Row>} column @param {Order} [order] */
+function head(column, order) {
+  const { sort, title } = column;
+  if (!order || !sort) return h("th", classes(column), title);
+  const direction = order.by === sort && (order.reverse ? "descending" : "ascending");
+  // People look for the greatest numbers first.
+  const onclick = () =>
+    order.change(sort, direction ? !order.reverse : !!(column.count || column.end));
+  return h(
+    "th",
+    { class: classes(column), "aria-sort": direction },
+    h("button", { onclick }, title),
+  );
+}
+
+/** @returns {Column<{vhost: string}> | false} */
+export function vhostColumn() {
+  return scope.isMixed() && { title: "Virtual host", cell: (row) => row.vhost, sort: "vhost" };
+}

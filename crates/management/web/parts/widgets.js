@@ -1,0 +1,88 @@
+// The small pieces that views are made of.
+
+/** @import { Declared, Fields } from "../api.js" */
+/** @import { Content } from "../lib/dom.js" */
+import { h } from "../lib/dom.js";
+import { exchangeName, plain } from "../lib/format.js";
+import { address } from "../lib/view.js";
+
+/** @param {string} title @param {Content} below @param {Content[]} actions */
+export function heading(title, below, ...actions) {
+  const words = h("div", "", h("h1", "", title), h("div", "row muted", below));
+  return h("header", "heading", words, h("div", "row", ...actions));
+}
+
+/** @param {string} title @param {Content} body @param {Content[]} actions */
+export function card(title, body, ...actions) {
+  const head = h("header", "", h("h2", "", title), h("div", "row", ...actions));
+  return h("section", { class: "card", "aria-label": title }, head, body);
+}
+
+/** @param {string} label @param {() => unknown} act @param {string} [kind] */
+export function button(label, act, kind) {
+  return h("button", { type: "button", class: kind, onclick: () => act() }, label);
+}
+
+/** @param {string} tone @param {string} title @param {Content} [more] */
+export function notice(tone, title, more) {
+  return h("div", `notice ${tone}`, h("strong", "", title), h("p", "", more));
+}
+
+/** @param {string} text */
+export const badge = (text, tone = "") => h("span", `badge ${tone}`, text);
+
+/** @param {string} text */
+export const empty = (text) => h("p", "empty", text);
+
+/** @param {string} text */
+export const code = (text) => (text ? h("code", "", text) : h("span", "muted", "(empty)"));
+
+/** @param {string[]} names The last one is shown. */
+export const link = (...names) => h("a", { href: address(...names) }, names.at(-1));
+
+/** @param {string} vhost @param {string} name */
+export const exchangeLink = (vhost, name) => link("exchanges", vhost, exchangeName(name));
+
+/** @param {string} [name] */
+export function state(name = "unknown") {
+  const isWell = ["running", "leader", "follower", "active"].includes(name);
+  return h("span", `state ${isWell ? "good" : name === "down" ? "bad" : "warn"}`, name);
+}
+
+/** @param {Record<string, Content>} all Those that are false are left out. */
+export function facts(all) {
+  const told = Object.entries(all).filter(([, value]) => value !== false);
+  return h(
+    "dl",
+    "facts",
+    told.map(([name, value]) => [h("dt", "", name), h("dd", "", value)]),
+  );
+}
+
+/** @param {Fields} all */
+export function fieldTable(all) {
+  return facts(Object.fromEntries(Object.entries(all).map(([k, v]) => [k, code(plain(v))])));
+}
+
+/** @param {Fields} all */
+export function pairs(all) {
+  return h(
+    "span",
+    "row",
+    Object.entries(all).map(([k, v]) => code(`${k}: ${plain(v)}`)),
+  );
+}
+
+/** @param {Declared} of */
+export function features(of) {
+  return h(
+    "span",
+    "row",
+    badge(of.type),
+    !of.durable && badge("transient"),
+    of.auto_delete && badge("auto-delete"),
+    of.exclusive && badge("exclusive"),
+    of.internal && badge("internal"),
+    of.policy && badge(of.policy, "accent"),
+  );
+}

@@ -1,0 +1,147 @@
+// The boxes and edges of the topology: folded to a readable size, with a traced message's way in.
+
+/** @import { End, Explanation, Source, Step, Topology, Verdict } from "../api.js" */
+import { counted, exchangeName, number } from "../lib/format.js";
+
+/** Ends of a folded exchange, and of an unfolded one. */
+const [FOLDED, UNFOLDED] = [6, 40];
+
+/**
+ * @typedef {object} Box
+ * @property {"exchange" | "queue" | "fold"} kind
+ * @property {string} name A fold has that of its exchange.
+ * @property {string} label
+ * @property {string} note
+ * @property {number} rate Publishes to an exchange, or arrivals in a queue.
+ * @property {boolean} lit
+ * @property {Edge[]} incoming
+ * @property {Edge[]} outgoing
+ */
+/**
+ * @typedef {object} Edge
+ * @property {Box} from
+ * @property {Box} to
+ * @property {string} label
+ * @property {string} why
+ * @property {boolean} lit
+ * @property {boolean} dashed
+ */
+
+export class Graph {
+  /** @type {Map<string, Box>} */
+  boxes = new Map();
+  /** The bindings that the edges stand for. */
+  bindings = 0;
+
+  /** @param {Topology} topology @param {Explanation | undefined} trace @param {Set<string>} unfolded */
+  constructor(topology, trace, unfolded) {
+    const steps = new Map(trace?.steps.slice(0, UNFOLDED).map((step) => [step.exchange, step]));
+    const sources = new Map(topology.exchanges.map((source) => [source.name, source]));
+    const diverting = trace?.steps.map(({ via }) => typeof via !== "string" && via.alternate_of);
+    // The traced way comes first, and is drawn even where the filter would leave it out.
+    for (const name of new Set([...steps.keys(), ...sources.keys()])) {
+      const [source, step] = [sources.get(name), steps.get(name)];
+      const from = this.#box("exchange", exchangeName(name));
+      from.rate = source?.rate ?? 0;
+      from.note = noted((source ?? step)?.type, from.rate);
+      from.lit ||= !!step;
+      this.#addEnds(from, source, step, unfolded.has(name));
+      const alternate = (source ?? step)?.alternate;
+      if (!alternate) continue;
+      const to = this.#box("exchange", alternate);
+      connect(from, to, {
+        label: "alternate",
+        dashed: true,
+        why: step?.alternate_outcome ?? "",
+        lit: !!diverting?.includes(name),
+      });
+    }
+  }
+
+  /** @param {Box} from @param {Source | undefined} source @param {Step | undefined} step @param {boolean} isUnfolded */
+  #addEnds(from, source, step, isUnfolded) {
+    const verdicts = Map.groupBy(
+      step?.bindings ?? [],
+      (b) => `${b.destination_type} ${b.destination}`,
+    );
+    const ends = new Map(source?.ends.map((end) => [`${kindOf(end)} ${end.name}`, end]));
+    const isLit = (/** @type {string} */ id) => !!verdicts.get(id)?.some(({ matched }) => matched);
+    for (const [id, all] of verdicts) {
+      if (isLit(id) && !ends.has(id)) ends.set(id, endOf(all));
+    }
+    const ranked = [...ends].sort(([a], [b]) => Number(isLit(b)) - Number(isLit(a)));
+    // Traffic chooses the ends and names order them, so that they keep their places as rates change.
+    const shown = ranked
+      .splice(0, isUnfolded ? UNFOLDED : FOLDED)
+      .sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
+    for (const [id, end] of shown) this.#addEnd(from, end, verdicts.get(id) ?? []);
+    const hidden = Math.max(source?.end_count ?? 0, ends.size) - shown.length;
+    if (!hidden && shown.length <= FOLDED) return;
+    const fold = this.#box("fold", from.name);
+    fold.label = hidden ? `${number(hidden)} more` : "All are shown";
+    fold.note = isUnfolded ? (hidden ? "find by name, or fold" : "fold") : "unfold";
+    fold.rate = ranked.reduce((sum, [, end]) => sum + (end.rate ?? 0), 0);
+    connect(from, fold, { dashed: true, lit: ranked.some(([id]) => isLit(id)) });
+  }
+
+  /** @param {Box} from @param {End} end @param {Verdict[]} verdicts */
+  #addEnd(from, end, verdicts) {
+    const to = this.#box(kindOf(end), end.name);
+    if (!end.is_exchange && end.messages !== undefined) {
+      to.rate = end.rate ?? 0;
+      to.note = noted(counted(end.messages, "message"), to.rate);
+    }
+    const match = verdicts.find(({ matched }) => matched);
+    const label =
+      (match?.routing_key ?? end.keys[0]) + (end.bindings > 1 ? ` +${end.bindings - 1}` : "");
+    connect(from, to, {
+      label,
+      lit: !!match,
+      why: (match ?? verdicts[0])?.why ?? end.keys.join(", "),
+    });
+    // The default exchange's bindings are implicit.
+    if (from.name !== exchangeName("")) this.bindings += end.bindings;
+  }
+
+  /** @param {Box["kind"]} kind @param {string} name */
+  #box(kind, name) {
+    const id = `${kind} ${name}`;
+    const box = this.boxes.get(id) ?? {
+      kind,
+      name,
+      label: name,
+      note: kind,
+      rate: 0,
+      lit: false,
+      incoming: [],
+      outgoing: [],
+    };
+    this.boxes.set(id, box);
+    return box;
+  }
+}
+
+/** @param {End} end */
+const kindOf = (end) => (end.is_exchange ? "exchange" : "queue");
+
+/** @param {string | undefined} words @param {number} rate */
+const noted = (words, rate) => `${words}${rate >= 0.05 ? ` · ${number(rate)}/s` : ""}`;
+
+/** @param {Verdict[]} verdicts @returns {End} */
+function endOf(verdicts) {
+  const [{ destination, destination_type, routing_key }] = verdicts;
+  return {
+    name: destination,
+    is_exchange: destination_type === "exchange",
+    bindings: verdicts.length,
+    keys: [routing_key],
+  };
+}
+
+/** @param {Box} from @param {Box} to @param {Partial<Edge>} looks */
+function connect(from, to, looks) {
+  const edge = { from, to, label: "", why: "", lit: false, dashed: false, ...looks };
+  from.outgoing.push(edge);
+  to.incoming.push(edge);
+  to.lit ||= edge.lit;
+}

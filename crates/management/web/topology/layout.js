@@ -1,0 +1,81 @@
+// Places for boxes, from left to right, and the traffic of edges.
+//
+// Topologies are mostly trees, so a depth-first walk gives each leaf a row and centres exchanges on
+// their children: no edges of that tree cross. Columns follow the longest way from an entrance.
+
+/** @import { Box, Edge } from "./graph.js" */
+
+const HEIGHT = 42;
+const GAP = 10;
+/** Each edge that enters a box has a line for its key. */
+export const PORT = 20;
+
+/** @typedef {{column: number, y: number, height: number, parent?: Box, supply: number, demand: number}} Place */
+
+export class Layout {
+  /** @type {Map<Box, Place>} */
+  #places = new Map();
+  /** @type {Box[]} Each box before those that it leads to, but for cycles. */
+  #order = [];
+  height = GAP;
+
+  /** @param {Box[]} boxes */
+  constructor(boxes) {
+    const ranked = boxes.toSorted(
+      (a, b) => Number(b.lit) - Number(a.lit) || a.name.localeCompare(b.name),
+    );
+    const entrances = ranked.filter((box) => !box.incoming.length);
+    // A cycle may have no entrance.
+    for (const box of [...entrances, ...ranked.filter((box) => box.outgoing.length)]) {
+      if (this.#places.has(box)) continue;
+      this.#walk(box);
+      this.height += GAP;
+    }
+    this.#spread();
+    const exchanges = boxes.filter(({ kind }) => kind === "exchange");
+    this.lastColumn = Math.max(0, ...exchanges.map((box) => this.of(box).column)) + 1;
+    for (const box of boxes) {
+      if (box.kind !== "exchange") this.of(box).column = this.lastColumn;
+    }
+  }
+
+  /** @param {Box} box */
+  of(box) {
+    return /** @type {Place} */ (this.#places.get(box));
+  }
+
+  /**
+   * Nodes count by exchange and by queue, not by binding. An edge carries at most what reaches its
+   * source, and at most what arrives behind it.
+   * @param {Edge} edge
+   */
+  traffic({ from, to }) {
+    return Math.min(this.of(from).supply, this.of(to).demand);
+  }
+
+  /** @param {Box} box @param {Box} [parent] */
+  #walk(box, parent) {
+    const [top, height] = [this.height, Math.max(HEIGHT, box.incoming.length * PORT + 4)];
+    const [supply, demand] = box.kind === "exchange" ? [box.rate, 0] : [0, box.rate];
+    const place = { column: 0, y: 0, height, parent, supply, demand };
+    this.#places.set(box, place);
+    for (const { to } of box.outgoing) {
+      if (!this.#places.has(to)) this.#walk(to, box);
+      place.demand += this.of(to).demand;
+    }
+    this.height = Math.max(this.height, top + height + GAP);
+    place.y = (top + this.height - GAP) / 2;
+    this.#order.unshift(box);
+  }
+
+  #spread() {
+    const done = new Set();
+    for (const box of this.#order) {
+      done.add(box);
+      for (const { to } of box.outgoing.filter(({ to }) => !done.has(to))) {
+        this.of(to).column = Math.max(this.of(to).column, this.of(box).column + 1);
+        this.of(to).supply += this.of(box).supply;
+      }
+    }
+  }
+}

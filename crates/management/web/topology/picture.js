@@ -1,0 +1,119 @@
+// The topology as SVG.
+
+/** @import { Box, Edge } from "./graph.js" */
+import { svg } from "../lib/dom.js";
+import { shortened } from "../lib/format.js";
+import { address } from "../lib/view.js";
+import { Layout, PORT } from "./layout.js";
+
+const MARGIN = 20;
+const [EXCHANGE_WIDTH, QUEUE_WIDTH] = [160, 210];
+const COLUMN_MIN = 370;
+/** The straight end of an edge, on which its key stands. */
+const KEY_WIDTH = 125;
+const STROKE_MAX = 14;
+
+/**
+ * @typedef {object} Setting
+ * @property {string} vhost
+ * @property {number} room The width that is there; a picture that needs more scrolls.
+ * @property {boolean} isTraced
+ * @property {(exchange: string) => void} toggle
+ */
+
+/** @param {Box[]} boxes @param {Setting} setting */
+export function picture(boxes, setting) {
+  const layout = new Layout(boxes);
+  const fixed = 2 * MARGIN + QUEUE_WIDTH;
+  const step = Math.max(COLUMN_MIN, (setting.room - fixed) / layout.lastColumn);
+  const left = (/** @type {Box} */ box) => MARGIN + layout.of(box).column * step;
+  const edges = boxes.flatMap((box) => box.outgoing).sort((a, b) => Number(a.lit) - Number(b.lit));
+  const busiest = Math.max(1, ...edges.map((edge) => layout.traffic(edge)));
+  const drawn = edges.map((edge) => {
+    const [x, y] = [left(edge.to), port(edge, layout)];
+    const start = [left(edge.from) + EXCHANGE_WIDTH, layout.of(edge.from).y];
+    // The row of an exchange's own child is free of other boxes, so its edge turns early.
+    const isOwn = layout.of(edge.to).parent === edge.from;
+    const turned = (isOwn ? left(edge.from) + step : x) - KEY_WIDTH;
+    const d = x > start[0] ? forward(start, turned, [x, y]) : backward(start, [x, y]);
+    return edgeShape(edge, d, [x, y], layout.traffic(edge) / busiest);
+  });
+  return svg(
+    "svg",
+    {
+      class: setting.isTraced ? "topology traced" : "topology",
+      width: fixed + step * layout.lastColumn,
+      height: layout.height,
+    },
+    svg("g", {}, drawn),
+    svg(
+      "g",
+      {},
+      boxes.map((box) => boxShape(box, left(box), layout, setting)),
+    ),
+  );
+}
+
+/** @param {Edge} edge @param {Layout} layout Edges enter a box in the order of their sources. */
+function port(edge, layout) {
+  const all = edge.to.incoming.toSorted((a, b) => layout.of(a.from).y - layout.of(b.from).y);
+  return layout.of(edge.to).y + (all.indexOf(edge) - (all.length - 1) / 2) * PORT;
+}
+
+/** @param {number[]} start @param {number} turned @param {number[]} end */
+function forward([x0, y0], turned, [x, y]) {
+  const middle = (x0 + turned) / 2;
+  return `M${x0} ${y0}C${middle} ${y0} ${middle} ${y} ${turned} ${y}H${x}`;
+}
+
+/** @param {number[]} start @param {number[]} end The edge that closes a cycle runs below its boxes. */
+function backward([x0, y0], [x, y]) {
+  const below = Math.max(y0, y) + 36;
+  return `M${x0} ${y0}C${x0 + 20} ${y0} ${x0 + 20} ${below} ${x0} ${below}H${x}C${x - 20} ${below} ${x - 20} ${y} ${x} ${y}`;
+}
+
+/** @param {Edge} edge @param {string} d @param {number[]} end @param {number} share */
+function edgeShape({ from, to, label, why, lit, dashed }, d, [x, y], share) {
+  const classes = ["edge", lit && "lit", dashed && "dashed", share > 0 && "flowing"];
+  const key = shortened(label, 16);
+  const width = [...key].length * 6.7 + 10;
+  return svg(
+    "g",
+    classes.filter(Boolean).join(" "),
+    svg("title", {}, `${from.label} → ${to.label}\n${why}`),
+    svg("path", { d, "stroke-width": (lit ? 2.5 : 1.5) + STROKE_MAX * share }),
+    key &&
+      x > KEY_WIDTH && [
+        svg("rect", { x: x - 8 - width, y: y - 9, width, height: 18, rx: 5 }),
+        svg("text", { x: x - 8 - width / 2, y: y + 4 }, key),
+      ],
+  );
+}
+
+/** @param {Box} box @param {number} x @param {Layout} layout @param {Setting} setting */
+function boxShape(box, x, layout, { vhost, toggle }) {
+  const { y, height } = layout.of(box);
+  const isExchange = box.kind === "exchange";
+  const onclick = (/** @type {Event} */ event) => {
+    event.preventDefault();
+    toggle(box.name);
+  };
+  const action =
+    box.kind === "fold"
+      ? { href: location.hash, onclick }
+      : { href: address(`${box.kind}s`, vhost, box.name) };
+  return svg(
+    "a",
+    { class: `box ${box.kind} ${box.lit ? "lit" : ""}`, ...action },
+    svg("title", {}, box.label),
+    svg("rect", {
+      x,
+      y: y - height / 2,
+      width: isExchange ? EXCHANGE_WIDTH : QUEUE_WIDTH,
+      height,
+      rx: isExchange ? 21 : 6,
+    }),
+    svg("text", { x: x + 16, y: y - 2 }, shortened(box.label, isExchange ? 18 : 24)),
+    svg("text", { x: x + 16, y: y + 13, class: "note" }, box.note),
+  );
+}

@@ -1,0 +1,88 @@
+// Channels: their list, and one of them.
+
+/** @import { Channel, Page } from "../api.js" */
+/** @import { Column } from "../parts/table.js" */
+import { get, path } from "../lib/api.js";
+import { counted, number, rate } from "../lib/format.js";
+import { scope } from "../lib/session.js";
+import { View } from "../lib/view.js";
+import { consumersCard } from "../parts/consumers.js";
+import { Listing } from "../parts/listing.js";
+import { vhostColumn } from "../parts/table.js";
+import { card, facts, heading, link, state } from "../parts/widgets.js";
+
+/** @param {Channel} channel */
+const mode = (channel) =>
+  channel.confirm ? "confirms" : channel.transactional ? "transactions" : "plain";
+
+/** @returns {(Column<Channel> | false)[]} */
+export const channelColumns = () => [
+  { title: "Name", cell: (c) => link("channels", c.name), sort: "name" },
+  vhostColumn(),
+  { title: "User", cell: (c) => c.user, sort: "user", wide: true },
+  { title: "Mode", cell: mode, wide: true },
+  { title: "Consumers", count: (c) => c.consumer_count, sort: "consumer_count", wide: true },
+  { title: "Prefetch", count: (c) => c.prefetch_count, sort: "prefetch_count", wide: true },
+  { title: "Unacked", count: (c) => c.messages_unacknowledged, sort: "messages_unacknowledged" },
+  {
+    title: "In/s",
+    count: (c) => rate(c.message_stats, "publish"),
+    sort: "message_stats.publish_details.rate",
+  },
+  {
+    title: "Out/s",
+    count: (c) => rate(c.message_stats, "deliver_get"),
+    sort: "message_stats.deliver_get_details.rate",
+  },
+];
+
+/** @extends {View<Page<Channel>>} */
+export class ChannelsView extends View {
+  /** @type {Listing<Channel>} */
+  #listing = new Listing(this);
+
+  load() {
+    return this.#listing.load(scope.narrow("channels"));
+  }
+
+  /** @param {Page<Channel>} page */
+  render(page) {
+    return [
+      heading("Channels", counted(page.total_count, "channel")),
+      this.#listing.card(page, "channels", channelColumns()),
+    ];
+  }
+}
+
+/** @extends {View<Channel>} */
+export class ChannelView extends View {
+  async load() {
+    return get(path`channels/${this.names[0]}`);
+  }
+
+  /** @param {Channel} channel */
+  render(channel) {
+    const rated = (/** @type {string} */ name) =>
+      `${number(rate(channel.message_stats, name))} a second`;
+    return [
+      heading(channel.name, [
+        `Channel of ${channel.user} in ${channel.vhost}`,
+        state(channel.state),
+      ]),
+      card(
+        "Details",
+        facts({
+          Connection: link("connections", channel.connection_details.name),
+          Mode: mode(channel),
+          Prefetch: channel.prefetch_count || "unlimited",
+          Unacknowledged: number(channel.messages_unacknowledged),
+          Unconfirmed: number(channel.messages_unconfirmed),
+          Published: rated("publish"),
+          Delivered: rated("deliver_get"),
+          Acknowledged: rated("ack"),
+        }),
+      ),
+      consumersCard(channel.consumer_details ?? []),
+    ];
+  }
+}

@@ -1,0 +1,114 @@
+// Client connections: their list, and one of them.
+
+/** @import { Channel, Connection, Page } from "../api.js" */
+import { get, path } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, counted, plain, rate } from "../lib/format.js";
+import { has, scope, session } from "../lib/session.js";
+import { address, View } from "../lib/view.js";
+import { destroyButton } from "../parts/dialog.js";
+import { Listing } from "../parts/listing.js";
+import { vhostColumn } from "../parts/table.js";
+import { card, facts, fieldTable, heading, link, state } from "../parts/widgets.js";
+import { channelColumns } from "./channels.js";
+
+/** @param {Connection} connection @param {string} name */
+const throughput = (connection, name) => `${bytes(rate(connection, name))}/s`;
+
+/** @extends {View<Page<Connection>>} */
+export class ConnectionsView extends View {
+  /** @type {Listing<Connection>} */
+  #listing = new Listing(this);
+
+  load() {
+    return this.#listing.load(scope.narrow("connections"));
+  }
+
+  /** @param {Page<Connection>} page */
+  render(page) {
+    return [
+      heading("Connections", counted(page.total_count, "connection")),
+      this.#listing.card(page, "connections", [
+        {
+          title: "Name",
+          cell: (c) => [
+            link("connections", c.name),
+            h("small", "", plain(c.user_provided_name ?? "")),
+          ],
+          sort: "name",
+        },
+        vhostColumn(),
+        { title: "User", cell: (c) => c.user, sort: "user" },
+        { title: "Node", cell: (c) => c.node, sort: "node", wide: true },
+        { title: "State", cell: (c) => state(c.state), sort: "state" },
+        { title: "Channels", count: (c) => c.channels, sort: "channels", wide: true },
+        {
+          title: "From client",
+          cell: (c) => throughput(c, "recv_oct"),
+          sort: "recv_oct_details.rate",
+          end: true,
+          wide: true,
+        },
+        {
+          title: "To client",
+          cell: (c) => throughput(c, "send_oct"),
+          sort: "send_oct_details.rate",
+          end: true,
+          wide: true,
+        },
+      ]),
+    ];
+  }
+}
+
+/** @extends {View<[Connection, Page<Channel>]>} */
+export class ConnectionView extends View {
+  /** @type {Listing<Channel>} */
+  #channels = new Listing(this);
+
+  async load() {
+    const target = path`connections/${this.names[0]}`;
+    return Promise.all([get(target), this.#channels.load(`${target}/channels`)]);
+  }
+
+  /** @param {[Connection, Page<Channel>]} data */
+  render([connection, channels]) {
+    const { name, user, vhost } = connection;
+    const loss =
+      "Its unacknowledged messages go back to their queues, and its exclusive queues are deleted.";
+    const close = destroyButton(
+      "Close",
+      `connection “${name}” of ${user}`,
+      loss,
+      () => path`connections/${name}`,
+      address("connections"),
+    );
+    const details = facts({
+      Node: connection.node,
+      Since: new Date(connection.connected_at).toLocaleString(),
+      Login: connection.auth_mechanism,
+      TLS: connection.ssl_protocol ?? "none",
+      Heartbeat: connection.timeout ? `${connection.timeout} s` : "none",
+      "From client": throughput(connection, "recv_oct"),
+      "To client": throughput(connection, "send_oct"),
+    });
+    return [
+      heading(
+        name,
+        [`Connection of ${user} to ${vhost}`, state(connection.state)],
+        (has("administrator") || user === session.name) && close,
+      ),
+      h(
+        "div",
+        "columns",
+        card("Details", details),
+        card("Client", fieldTable(connection.client_properties)),
+      ),
+      card(
+        "Channels",
+        this.#channels.table(channels, "channels", channelColumns()),
+        this.#channels.pager(channels),
+      ),
+    ];
+  }
+}

@@ -1,0 +1,144 @@
+// Definitions out to a file, and in from one after a dry run.
+
+/** @import { Imported } from "../api.js" */
+import { post, send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { reason } from "../lib/format.js";
+import { loadSession, scope, session } from "../lib/session.js";
+import { View } from "../lib/view.js";
+import { actionButton, ask } from "../parts/dialog.js";
+import { input } from "../parts/fields.js";
+import { table } from "../parts/table.js";
+import { button, card, heading, notice } from "../parts/widgets.js";
+
+/** @typedef {{file: File, report?: Imported, refusal?: string}} Trial */
+/** @typedef {{target: string, whole: string}} Data */
+
+/** @extends {View<Data>} */
+export class DefinitionsView extends View {
+  /** @type {Trial | undefined} */
+  #trial;
+  /** It stays the same if the virtual host is deleted: a file must go where it was tried. */
+  #data = {
+    target: scope.narrow("definitions"),
+    whole: scope.get() ? `virtual host “${scope.get()}”` : "the whole cluster",
+  };
+
+  async load() {
+    await loadSession();
+    return this.#data;
+  }
+
+  /** @param {Data} data */
+  render({ target, whole }) {
+    const onchange = (/** @type {Event} */ event) =>
+      this.#try(/** @type {HTMLInputElement} */ (event.target));
+    return [
+      heading("Definitions", `Of ${whole}, in RabbitMQ's format`),
+      h(
+        "div",
+        "columns",
+        card(
+          "Export",
+          h(
+            "div",
+            "stack padded",
+            h(
+              "p",
+              "",
+              "The file has everything but messages. That of the whole cluster holds the hashes of passwords: keep it safe.",
+            ),
+            h(
+              "div",
+              "",
+              actionButton("Download", () => download(target)),
+            ),
+          ),
+        ),
+        card(
+          "Import",
+          h(
+            "div",
+            "stack padded",
+            h("p", "", "A dry run comes first. Nothing changes until you confirm it."),
+            input("File", "file", { type: "file", accept: ".json,application/json", onchange }),
+          ),
+        ),
+      ),
+      this.#trial && this.#outcome(this.#trial),
+    ];
+  }
+
+  /** @param {HTMLInputElement} chooser */
+  async #try(chooser) {
+    const file = chooser.files?.[0];
+    if (!file) return;
+    // The same file can be chosen again once it is mended.
+    chooser.value = "";
+    /** @type {Trial} */
+    const trial = { file };
+    this.#trial = trial;
+    this.draw();
+    try {
+      trial.report = await post(`${this.#data.target}?dry_run=true`, file);
+    } catch (error) {
+      trial.refusal = reason(error);
+    }
+    this.draw();
+  }
+
+  /** @param {Trial} trial */
+  #outcome({ file, report, refusal }) {
+    if (refusal) return notice("bad", `“${file.name}” cannot be imported`, refusal);
+    if (!report) return notice("accent", `Trying “${file.name}”…`);
+    const confirm = () =>
+      ask({
+        title: `Import “${file.name}” into ${this.#data.whole}?`,
+        verb: "Import",
+        body: h("p", "", "Users, permissions and policies that exist become what the file says."),
+        act: async () => {
+          await send("POST", this.#data.target, file);
+          this.#trial = undefined;
+          return "Imported.";
+        },
+      });
+    return card(
+      `Dry run of “${file.name}”`,
+      described(report),
+      button("Import", confirm, "primary"),
+    );
+  }
+}
+
+/** @param {Imported} report */
+function described(report) {
+  const kinds = Object.keys(report.creates).filter((kind) => report[kind] || report.changes[kind]);
+  return [
+    table(kinds, "The file defines nothing.", [
+      { title: "Kind", cell: (kind) => kind.replace("_", " ") },
+      { title: "In the file", count: (kind) => Number(report[kind]) },
+      { title: "New", count: (kind) => report.creates[kind] },
+      { title: "Changed", count: (kind) => report.changes[kind] },
+    ]),
+    report.changed_users.length > 0 &&
+      table(report.changed_users, "", [
+        { title: "User that changes", cell: ({ name }) => name },
+        { title: "In", cell: ({ changes }) => changes.join(" and ") },
+      ]),
+    report.without_effect.length > 0 &&
+      table(report.without_effect, "", [
+        { title: "Object", cell: ({ object }) => object },
+        { title: "Without effect", cell: ({ what }) => what },
+      ]),
+  ];
+}
+
+/** @param {string} target */
+async function download(target) {
+  const href = URL.createObjectURL(await (await send("GET", target)).blob());
+  const name = `${session.cluster_name}-${new Date().toISOString().slice(0, 10)}.json`;
+  h("a", { href, download: name }).click();
+  // Some browsers read the file only after they have asked where to save it.
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+  return `Exported as ${name}.`;
+}

@@ -1,0 +1,132 @@
+// Exchanges: their list, and one of them.
+
+/** @import { Binding, Declared, Page, Permitted } from "../api.js" */
+import { get, path, put, search } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { counted, number, rate } from "../lib/format.js";
+import { permitted, scope, vhostsToDeclareIn } from "../lib/session.js";
+import { address, View } from "../lib/view.js";
+import { Bindings, namesIn } from "../parts/bindings.js";
+import { ask, destroyButton } from "../parts/dialog.js";
+import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
+import { Listing } from "../parts/listing.js";
+import { publishButton } from "../parts/publish.js";
+import { vhostColumn } from "../parts/table.js";
+import { button, card, exchangeLink, facts, features, heading, pairs } from "../parts/widgets.js";
+
+const TYPES = ["direct", "topic", "fanout", "headers", "x-consistent-hash"];
+
+/** @extends {View<Page<Declared>>} */
+export class ExchangesView extends View {
+  /** @type {Listing<Declared>} */
+  #listing = new Listing(this);
+
+  load() {
+    return this.#listing.load(scope.narrow("exchanges"));
+  }
+
+  /** @param {Page<Declared>} page */
+  render(page) {
+    const add = vhostsToDeclareIn().length > 0 && button("Add exchange", declare, "primary");
+    return [
+      heading("Exchanges", counted(page.total_count, "exchange"), add),
+      this.#listing.card(page, "exchanges", [
+        { title: "Name", cell: (e) => exchangeLink(e.vhost, e.name), sort: "name" },
+        vhostColumn(),
+        { title: "Features", cell: features, sort: "type", wide: true },
+        {
+          title: "In/s",
+          count: (e) => rate(e.message_stats, "publish_in"),
+          sort: "message_stats.publish_in_details.rate",
+        },
+        {
+          title: "Out/s",
+          count: (e) => rate(e.message_stats, "publish_out"),
+          sort: "message_stats.publish_out_details.rate",
+        },
+      ]),
+    ];
+  }
+}
+
+/** @typedef {{exchange: Declared, from: Page<Binding>, to: Page<Binding>, may: Permitted}} Data */
+
+/** @extends {View<Data>} */
+export class ExchangeView extends View {
+  #from = new Bindings(this, "source");
+  #to = new Bindings(this, "destination");
+
+  async load() {
+    const [vhost, name] = this.names;
+    const [exchange, from, to] = await Promise.all([
+      get(path`exchanges/${vhost}/${name}`),
+      this.#from.load(),
+      this.#to.load(),
+    ]);
+    const may = await permitted(vhost, [name, ...namesIn(from), ...namesIn(to)]);
+    return { exchange, from, to, may };
+  }
+
+  /** @param {Data} data */
+  render({ exchange, from, to, may }) {
+    const [vhost, name] = this.names;
+    const href = address("topology") + search({ vhost, exchange: name });
+    const loss = `Its bindings (${number(from.total_count + to.total_count)}) go with it. Queues stay.`;
+    const { message_stats: stats, effective_policy_definition: byPolicy } = exchange;
+    return [
+      heading(
+        name,
+        [`Exchange in ${vhost}`, features(exchange)],
+        may.write.includes(name) && !exchange.internal && publishButton(vhost, name),
+        h("a", { class: "button", href }, "Trace a message"),
+        may.configure.includes(name) &&
+          !name.startsWith("amq.") &&
+          destroyButton(
+            "Delete",
+            `exchange “${name}” in ${vhost}`,
+            loss,
+            () => path`exchanges/${vhost}/${name}`,
+            address("exchanges"),
+          ),
+      ),
+      card(
+        "Details",
+        facts({
+          "In a second": number(rate(stats, "publish_in")),
+          "Out a second": number(rate(stats, "publish_out")),
+          Arguments: Object.keys(exchange.arguments).length > 0 && pairs(exchange.arguments),
+          "By policy": !!byPolicy && Object.keys(byPolicy).length > 0 && pairs(byPolicy),
+        }),
+      ),
+      this.#from.card("Routes to", from, may),
+      this.#to.card("Receives from", to, may),
+    ];
+  }
+}
+
+function declare() {
+  ask({
+    title: "Add an exchange",
+    verb: "Add",
+    body: [
+      nameField(),
+      h("div", "beside", vhostField(vhostsToDeclareIn()), select("Type", "type", TYPES)),
+      h(
+        "div",
+        "beside",
+        checkbox("Durable", "durable", true),
+        checkbox("Auto-delete", "auto_delete"),
+        checkbox("Internal", "internal"),
+      ),
+      pairsField("Arguments", "arguments", ["alternate-exchange"]),
+    ],
+    act: (form) =>
+      put(path`exchanges/${form.vhost}/${form.name}`, {
+        type: form.type,
+        durable: !!form.durable,
+        auto_delete: !!form.auto_delete,
+        internal: !!form.internal,
+        arguments: readPairs(form.arguments),
+      }),
+  });
+}

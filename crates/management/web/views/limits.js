@@ -1,0 +1,98 @@
+// Limits of virtual hosts and of users.
+
+/** @import { Limits, Page } from "../api.js" */
+import { path, put } from "../lib/api.js";
+import { number } from "../lib/format.js";
+import { has, scope } from "../lib/session.js";
+import { View } from "../lib/view.js";
+import { ask, destroyButton } from "../parts/dialog.js";
+import { input, select, vhostField } from "../parts/fields.js";
+import { Listing } from "../parts/listing.js";
+import { table } from "../parts/table.js";
+import { button, card, heading } from "../parts/widgets.js";
+
+const KINDS = [
+  {
+    route: "vhost-limits",
+    owner: "Virtual host",
+    names: ["max-connections", "max-queues"],
+    field: () => vhostField(),
+  },
+  {
+    route: "user-limits",
+    owner: "User",
+    names: ["max-connections", "max-channels"],
+    field: () => input("User", "user", { required: true }),
+  },
+];
+/** @typedef {(typeof KINDS)[number]} Kind */
+
+/** @extends {View<Page<Limits>[]>} */
+export class LimitsView extends View {
+  /** @type {Listing<Limits>[]} */
+  #listings = KINDS.map(({ route }) => new Listing(this, `${route}-`));
+
+  async load() {
+    const targets = [
+      scope.narrow("vhost-limits"),
+      ...(has("administrator") ? ["user-limits"] : []),
+    ];
+    return Promise.all(targets.map((target, place) => this.#listings[place].load(target)));
+  }
+
+  /** @param {Page<Limits>[]} pages */
+  render(pages) {
+    const cards = pages.map((page, place) => {
+      const kind = KINDS[place];
+      const add = has("administrator") && button("Set", () => set(kind));
+      return card(
+        `${kind.owner}s`,
+        limits(kind, page.items),
+        this.#listings[place].pager(page),
+        add,
+      );
+    });
+    return [
+      heading("Limits", "A limit refuses the next one too many. It closes and deletes nothing."),
+      cards,
+    ];
+  }
+}
+
+/** @param {Kind} kind @param {Limits[]} all */
+function limits({ route, owner }, all) {
+  const rows = all.flatMap(({ vhost, user, value }) =>
+    Object.entries(value).map(([name, most]) => ({ of: vhost ?? user ?? "", name, most })),
+  );
+  return table(rows, "No limits.", [
+    { title: owner, cell: ({ of }) => of },
+    { title: "Limit", cell: ({ name }) => name },
+    { title: "Value", cell: ({ most }) => (most < 0 ? "unlimited" : number(most)), end: true },
+    has("administrator") && {
+      title: "",
+      cell: ({ of, name }) =>
+        destroyButton(
+          "Remove",
+          `${name} of “${of}”`,
+          "Any number is then allowed.",
+          () => path`${route}/${of}/${name}`,
+        ),
+      end: true,
+    },
+  ]);
+}
+
+/** @param {Kind} kind */
+function set({ route, names, field }) {
+  ask({
+    title: "Set a limit",
+    verb: "Save",
+    body: [
+      field(),
+      select("Limit", "name", names),
+      input("Value", "value", { type: "number", required: true }),
+    ],
+    act: ({ vhost, user, name, value }) =>
+      put(path`${route}/${vhost ?? user}/${name}`, { value: Number(value) }),
+  });
+}

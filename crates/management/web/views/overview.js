@@ -1,0 +1,124 @@
+// The first view: troubles, traffic, nodes and the busiest queues.
+
+/** @import { History, Load, Member, Totals } from "../api.js" */
+/** @import { Findings } from "../parts/problems.js" */
+import { get, path, Refusal } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, counted, duration, number } from "../lib/format.js";
+import { has, scope, session } from "../lib/session.js";
+import { View } from "../lib/view.js";
+import { CHECKS, problems } from "../parts/problems.js";
+import { table, vhostColumn } from "../parts/table.js";
+import { traffic } from "../parts/traffic.js";
+import { badge, card, empty, facts, heading, link, state } from "../parts/widgets.js";
+
+/** @typedef {Findings & {totals: Totals | undefined}} Data */
+
+/** @extends {View<Data>} */
+export class OverviewView extends View {
+  async load() {
+    const vhost = scope.get();
+    const [overview, history, nodes, ring, checks] = await Promise.all([
+      get("overview"),
+      get("history", { vhost }),
+      has("monitoring") ? get("nodes") : [],
+      has("monitoring") ? get("ring") : undefined,
+      Promise.all(CHECKS.map(failureOf)),
+    ]);
+    // A node without a majority refuses this, and its troubles must show all the same.
+    const totals = vhost && (checks[0] ? {} : await get(path`vhosts/${vhost}`));
+    return { overview, history, nodes, ring, checks, totals };
+  }
+
+  /** @param {Data} data */
+  render(data) {
+    const { overview, history, nodes, totals } = data;
+    const kinds = ["queue", "exchange", "connection", "channel", "consumer"];
+    const counts = kinds.map((kind) => badge(counted(overview.object_totals[`${kind}s`], kind)));
+    const about = `Cluster ${session.cluster_name} · Warren ${overview.product_version}`;
+    return [
+      heading("Overview", about, totals ? badge(`Messages of ${scope.get()}`) : counts),
+      h("div", "stack", problems(data)),
+      traffic(
+        totals ?? { ...overview.queue_totals, message_stats: overview.message_stats },
+        history,
+      ),
+      nodes.length > 0 &&
+        h(
+          "div",
+          "columns narrow",
+          nodes.map((node) => nodeCard(node, history.loads[node.name])),
+        ),
+      card("Busiest queues", busiest(history)),
+    ];
+  }
+}
+
+/** @param {string} check */
+async function failureOf(check) {
+  try {
+    await get(check);
+    return "";
+  } catch (error) {
+    if (error instanceof Refusal && error.status === 503) return error.message;
+    throw error;
+  }
+}
+
+/** @param {Member} node @param {Load} [load] */
+function nodeCard(node, load) {
+  if (!node.running) return card(node.name, empty("It does not answer."), state("down"));
+  const links = node.cluster_links.map(({ name }) => name).sort();
+  const used = load?.processors_used;
+  const body = facts({
+    Load: gauge(
+      `${number(used && (100 * used) / node.processors)}% of ${counted(node.processors, "core")}`,
+      used ?? 0,
+      node.processors,
+    ),
+    Memory: gauge(
+      `${bytes(node.mem_used)} of ${bytes(node.mem_limit)}`,
+      node.mem_used,
+      node.mem_limit,
+    ),
+    Disk: `${bytes(node.disk_free)} free`,
+    Clients: counted(node.connections, "connection"),
+    Links:
+      links.length > 0 &&
+      h(
+        "span",
+        "row",
+        links.map((name) => badge(`${name} · ${number(load?.round_trips_ms[name])} ms`)),
+      ),
+    Uptime: duration(node.uptime),
+  });
+  const isBlocked = node.mem_alarm || node.disk_free_alarm;
+  return card(
+    node.name,
+    body,
+    state(isBlocked ? "alarm" : node.being_drained ? "drained" : "running"),
+  );
+}
+
+/** @param {string} words @param {number} value @param {number} max */
+function gauge(words, value, max) {
+  return h(
+    "label",
+    "gauge",
+    words,
+    h("progress", { value, max, class: value > 0.85 * max && "warn" }),
+  );
+}
+
+/** @param {History} history */
+function busiest(history) {
+  return table(history.busiest, "No queue held or passed a message at the last sample.", [
+    { title: "Queue", cell: (q) => link("queues", q.vhost, q.name) },
+    vhostColumn(),
+    { title: "Ready", count: (q) => q.ready },
+    { title: "Unacked", count: (q) => q.unacked, wide: true },
+    { title: "Consumers", count: (q) => q.consumers, wide: true },
+    { title: "In/s", count: (q) => q.publish },
+    { title: "Out/s", count: (q) => q.deliver },
+  ]);
+}

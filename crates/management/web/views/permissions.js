@@ -1,0 +1,101 @@
+// Permissions and topic permissions: of all, of a virtual host, or of one user.
+
+/** @import { Page, Permission } from "../api.js" */
+import { path, put } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { scope } from "../lib/session.js";
+import { View } from "../lib/view.js";
+import { ask, destroyButton } from "../parts/dialog.js";
+import { input, vhostField } from "../parts/fields.js";
+import { Listing } from "../parts/listing.js";
+import { button, card, code, heading } from "../parts/widgets.js";
+
+const KINDS = [
+  { route: "permissions", title: "Queues and exchanges", isTopic: false },
+  { route: "topic-permissions", title: "Routing keys of topic exchanges", isTopic: true },
+];
+/** @typedef {(typeof KINDS)[number]} Kind */
+
+/** @extends {View<Page<Permission>[]>} */
+export class PermissionsView extends View {
+  /** @type {Listing<Permission>[]} */
+  #listings = KINDS.map(({ route }) => new Listing(this, `${route}-`));
+
+  async load() {
+    const [user, vhost] = [this.query.get("user"), scope.get()];
+    const of = user ? path`users/${user}/` : vhost ? path`vhosts/${vhost}/` : "";
+    return Promise.all(KINDS.map(({ route }, place) => this.#listings[place].load(of + route)));
+  }
+
+  /** @param {Page<Permission>[]} pages */
+  render(pages) {
+    const user = this.query.get("user") ?? undefined;
+    const cards = KINDS.map((kind, place) => {
+      const [listing, page] = [this.#listings[place], pages[place]];
+      const body = listing.table(page, kind.route.replace("-", " "), [
+        { title: "User", cell: (p) => p.user, sort: "user" },
+        { title: "Virtual host", cell: (p) => p.vhost, sort: "vhost" },
+        kind.isTopic
+          ? { title: "Exchange", cell: (p) => p.exchange }
+          : { title: "Configure", cell: (p) => code(p.configure ?? "") },
+        { title: "Write", cell: (p) => code(p.write) },
+        { title: "Read", cell: (p) => code(p.read) },
+        {
+          title: "",
+          cell: (p) => [button("Edit", () => edit(kind, p)), removeButton(kind, p)],
+          end: true,
+        },
+      ]);
+      return card(
+        kind.title,
+        body,
+        listing.pager(page),
+        button("Set", () => edit(kind, { user })),
+      );
+    });
+    return [
+      heading(
+        user ? `Permissions of ${user}` : "Permissions",
+        "Regular expressions. An empty one allows nothing.",
+      ),
+      cards,
+    ];
+  }
+}
+
+/** @param {Kind} kind @param {Permission} permission */
+function removeButton({ route, isTopic }, { user, vhost, exchange = "" }) {
+  const loss = isTopic
+    ? `The user may then use every routing key with “${exchange}”.`
+    : "The user can then do nothing in this virtual host.";
+  const target = () => path`${route}/${vhost}/${user}` + (isTopic ? path`/${exchange}` : "");
+  return destroyButton(
+    "Remove",
+    `the ${route.replace("-", " ")} of “${user}” in ${vhost}`,
+    loss,
+    target,
+  );
+}
+
+/** @param {Kind} kind @param {Partial<Permission>} given */
+function edit({ route, isTopic }, given) {
+  const fixed = { required: true, readonly: !!given.vhost };
+  ask({
+    title: `Set ${route.replace("-", " ")}`,
+    verb: "Save",
+    body: [
+      h(
+        "div",
+        "beside",
+        input("User", "user", { ...fixed, value: given.user }),
+        vhostField(given.vhost ? [given.vhost] : undefined),
+      ),
+      isTopic
+        ? input("Exchange", "exchange", { ...fixed, value: given.exchange })
+        : input("Configure", "configure", { value: given.configure ?? ".*" }),
+      input("Write", "write", { value: given.write ?? ".*" }),
+      input("Read", "read", { value: given.read ?? ".*" }),
+    ],
+    act: ({ user, vhost, ...patterns }) => put(path`${route}/${vhost}/${user}`, patterns),
+  });
+}

@@ -1,0 +1,152 @@
+// Policies and operator policies, with the objects that a pattern matches before it is saved.
+
+/** @import { Page, Policy, Preview } from "../api.js" */
+import { get, path, put } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { counted, number } from "../lib/format.js";
+import { has, scope, vhosts } from "../lib/session.js";
+import { View } from "../lib/view.js";
+import { ask, destroyButton } from "../parts/dialog.js";
+import { input, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
+import { Listing } from "../parts/listing.js";
+import { vhostColumn } from "../parts/table.js";
+import { mustBeNew } from "../parts/unique.js";
+import { badge, button, card, code, heading, pairs } from "../parts/widgets.js";
+
+const BOUNDS = [
+  "message-ttl",
+  "expires",
+  "max-length",
+  "max-length-bytes",
+  "overflow",
+  "delivery-limit",
+];
+const KINDS = [
+  {
+    route: "policies",
+    title: "Policies",
+    noun: "policy",
+    tag: "policymaker",
+    keys: [...BOUNDS, "dead-letter-exchange", "dead-letter-routing-key", "alternate-exchange"],
+  },
+  {
+    route: "operator-policies",
+    title: "Operator policies",
+    noun: "operator policy",
+    tag: "administrator",
+    keys: BOUNDS,
+  },
+];
+const APPLY_TO = ["queues", "classic_queues", "quorum_queues", "streams", "exchanges", "all"];
+/** @typedef {(typeof KINDS)[number]} Kind */
+
+/** @extends {View<Page<Policy>[]>} */
+export class PoliciesView extends View {
+  /** @type {Listing<Policy>[]} */
+  #listings = KINDS.map(({ route }) => new Listing(this, `${route}-`));
+
+  async load() {
+    return Promise.all(
+      KINDS.map(({ route }, place) => this.#listings[place].load(scope.narrow(route))),
+    );
+  }
+
+  /** @param {Page<Policy>[]} pages */
+  render(pages) {
+    const cards = KINDS.map((kind, place) => {
+      const [listing, page] = [this.#listings[place], pages[place]];
+      const may = has(kind.tag) && vhosts().length > 0;
+      const body = listing.table(page, kind.title.toLowerCase(), [
+        { title: "Name", cell: (p) => p.name, sort: "name" },
+        vhostColumn(),
+        { title: "Pattern", cell: (p) => code(p.pattern) },
+        { title: "Applies to", cell: (p) => p["apply-to"], wide: true },
+        { title: "Definition", cell: (p) => pairs(p.definition) },
+        { title: "Priority", count: (p) => p.priority, sort: "priority", wide: true },
+        may && {
+          title: "",
+          cell: (p) => [button("Edit", () => edit(kind, p)), deleteButton(kind, p)],
+          end: true,
+        },
+      ]);
+      return card(
+        kind.title,
+        body,
+        listing.pager(page),
+        may && button(`Add ${kind.noun}`, () => edit(kind)),
+      );
+    });
+    return [
+      heading(
+        "Policies",
+        "The matching policy with the greatest priority applies. An operator policy bounds it.",
+      ),
+      cards,
+    ];
+  }
+}
+
+/** @param {Kind} kind @param {Policy} policy */
+function deleteButton({ route, noun }, { vhost, name }) {
+  const loss = "Its rules end at once, and the next one that matches applies.";
+  return destroyButton(
+    "Delete",
+    `${noun} “${name}” in ${vhost}`,
+    loss,
+    () => path`${route}/${vhost}/${name}`,
+  );
+}
+
+/** @param {Kind} kind @param {Policy} [policy] */
+function edit({ route, noun, keys }, policy) {
+  ask({
+    title: `${policy ? "Edit" : "Add"} ${noun}`,
+    verb: "Save",
+    body: [
+      h("div", "beside", nameField(policy?.name), vhostField(policy && [policy.vhost])),
+      input("Pattern", "pattern", { value: policy?.pattern, placeholder: "^orders\\." }),
+      h(
+        "div",
+        "beside",
+        select("Applies to", "apply-to", APPLY_TO, policy?.["apply-to"]),
+        input("Priority", "priority", {
+          type: "number",
+          required: true,
+          value: policy?.priority ?? 0,
+        }),
+      ),
+      pairsField("Definition", "definition", keys, policy?.definition),
+    ],
+    async preview({ vhost, definition: _, ...draft }) {
+      return matches(
+        await get(path`policy-preview/${vhost}`, { ...draft, operator: route !== "policies" }),
+      );
+    },
+    async act({ vhost, name, priority, definition, ...rest }) {
+      const target = path`${route}/${vhost}/${name}`;
+      if (!policy) await mustBeNew(target);
+      return put(target, {
+        ...rest,
+        priority: Number(priority),
+        definition: readPairs(definition),
+      });
+    },
+  });
+}
+
+/** @param {Preview} preview */
+function matches({ matched, outranked, complete, items }) {
+  const named = items.map(({ name, kind, outranked_by: winner }) => {
+    const label = kind === "exchange" ? `exchange ${name}` : name;
+    return winner ? badge(`${label}: “${winner}” wins`, "warn") : badge(label, "accent");
+  });
+  return [
+    h(
+      "p",
+      "",
+      h("strong", "", `Matches ${complete ? "" : "at least "}${counted(matched, "name")}`),
+      outranked > 0 && `; another policy wins for ${number(outranked)}`,
+    ),
+    h("div", "row", named, matched > items.length && `and ${number(matched - items.length)} more`),
+  ];
+}

@@ -1,0 +1,100 @@
+// The list of queues, and declaring one.
+
+/** @import { Page, Queue } from "../api.js" */
+import { path, put } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { counted } from "../lib/format.js";
+import { scope, vhostsToDeclareIn } from "../lib/session.js";
+import { View } from "../lib/view.js";
+import { ask } from "../parts/dialog.js";
+import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
+import { Listing } from "../parts/listing.js";
+import { vhostColumn } from "../parts/table.js";
+import { knownRate } from "../parts/traffic.js";
+import { button, features, heading, link, state } from "../parts/widgets.js";
+
+const ARGUMENTS = [
+  "x-message-ttl",
+  "x-expires",
+  "x-max-length",
+  "x-max-length-bytes",
+  "x-overflow",
+  "x-dead-letter-exchange",
+  "x-dead-letter-routing-key",
+  "x-delivery-limit",
+  "x-max-priority",
+  "x-single-active-consumer",
+];
+
+/** @extends {View<Page<Queue>>} */
+export class QueuesView extends View {
+  /** @type {Listing<Queue>} */
+  #listing = new Listing(this);
+
+  load() {
+    return this.#listing.load(scope.narrow("queues"));
+  }
+
+  /** @param {Page<Queue>} page */
+  render(page) {
+    const add = vhostsToDeclareIn().length > 0 && button("Add queue", declare, "primary");
+    return [
+      heading("Queues", counted(page.total_count, "queue"), add),
+      this.#listing.card(page, "queues", [
+        { title: "Name", cell: (q) => link("queues", q.vhost, q.name), sort: "name" },
+        vhostColumn(),
+        { title: "Features", cell: features, wide: true },
+        { title: "Node", cell: (q) => q.node, sort: "node", wide: true },
+        {
+          title: "State",
+          cell: (q) => state(q.paused ? "paused" : q.state),
+          sort: "state",
+          wide: true,
+        },
+        { title: "Ready", count: (q) => q.messages_ready, sort: "messages_ready" },
+        {
+          title: "Unacked",
+          count: (q) => q.messages_unacknowledged,
+          sort: "messages_unacknowledged",
+          wide: true,
+        },
+        { title: "Consumers", count: (q) => q.consumers, sort: "consumers", wide: true },
+        {
+          title: "In/s",
+          count: (q) => knownRate(q, "publish"),
+          sort: "message_stats.publish_details.rate",
+        },
+        {
+          title: "Out/s",
+          count: (q) => knownRate(q, "deliver_get"),
+          sort: "message_stats.deliver_get_details.rate",
+        },
+      ]),
+    ];
+  }
+}
+
+function declare() {
+  const types = [["", "The virtual host's default"], "classic", "quorum"];
+  ask({
+    title: "Add a queue",
+    verb: "Add",
+    body: [
+      nameField(),
+      h("div", "beside", vhostField(vhostsToDeclareIn()), select("Type", "type", types)),
+      h(
+        "div",
+        "beside",
+        checkbox("Durable and replicated", "durable", true),
+        checkbox("Auto-delete", "auto_delete"),
+      ),
+      pairsField("Arguments", "arguments", ARGUMENTS),
+    ],
+    act: (form) =>
+      put(path`queues/${form.vhost}/${form.name}`, {
+        durable: !!form.durable,
+        auto_delete: !!form.auto_delete,
+        arguments: { "x-queue-type": form.type || undefined, ...readPairs(form.arguments) },
+      }),
+  });
+}

@@ -1,0 +1,125 @@
+// The ring: the shards' leaders, the moves under way, and those that a loss or return would cause.
+
+/** @import { Move, Placement, Ring, WhatIf } from "../api.js" */
+/** @import { Scene } from "../parts/ring-picture.js" */
+import { get, path } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { counted, number } from "../lib/format.js";
+import { View } from "../lib/view.js";
+import { ringPicture } from "../parts/ring-picture.js";
+import { table } from "../parts/table.js";
+import { badge, button, card, heading, notice } from "../parts/widgets.js";
+
+const COLOURS = 7;
+
+/** @extends {View<[Ring, WhatIf | undefined]>} */
+export class RingView extends View {
+  periodMs = 2000;
+
+  async load() {
+    const node = this.query.get("if");
+    return Promise.all([get("ring"), node ? get(path`ring/what-if/${node}`) : undefined]);
+  }
+
+  /** @param {[Ring, WhatIf | undefined]} data */
+  render([ring, whatIf]) {
+    const members = ring.members.toSorted((a, b) => a.name.localeCompare(b.name));
+    const isUp = (/** @type {string | null} */ node) =>
+      members.some(({ name, up }) => up && name === node);
+    const now = ring.placements.map((p) => ({ ...p, leader: isUp(p.leader) ? p.leader : null }));
+    const moves = whatIf ? movesOf(now, whatIf) : ring.moves;
+    /** @type {Scene} */
+    const scene = {
+      shards: whatIf ? now.map((p) => ({ ...p, leader: whatIf.leaders[p.shard] })) : now,
+      marks: new Map(moves.map(({ shard, from, to }) => [shard, whatIf ? from : (to ?? from)])),
+      dimsOthers: !!whatIf,
+      isUp: (node) => isUp(node) !== (node === whatIf?.node),
+      tone: (node) =>
+        node ? `node-${members.findIndex(({ name }) => name === node) % COLOURS}` : "bad",
+      caption: whatIf
+        ? [number(moves.length), `of ${now.length} would change`]
+        : [number(now.length), "shards"],
+    };
+    const legend = `Outside the leader, within the other replicas. A dot marks ${whatIf ? "today's leader" : "a move"}.`;
+    return [
+      heading("Ring", "Every durable queue lives in a shard, whose leader serves it."),
+      h(
+        "div",
+        "columns top",
+        card(whatIf ? `After the ${whatIf.event} of ${whatIf.node}` : "Now", [
+          ringPicture(scene),
+          h("footer", "muted", legend),
+        ]),
+        h(
+          "div",
+          "stack",
+          card("Nodes", this.#nodes(members, now, scene)),
+          whatIf && verdict(whatIf),
+          card(whatIf ? "Would move" : "Moving", movesTable(moves)),
+        ),
+      ),
+    ];
+  }
+
+  /** @param {Ring["members"]} members @param {Placement[]} now @param {Scene} scene */
+  #nodes(members, now, { shards, tone }) {
+    const led = (/** @type {string} */ name) =>
+      new Set([now, shards].map((all) => all.filter((p) => p.leader === name).length));
+    return table(members, "No members yet.", [
+      {
+        title: "Node",
+        cell: ({ name, up }) =>
+          h("span", "row", h("span", `state ${tone(name)}`, name), !up && badge("down", "bad")),
+      },
+      { title: "Leads", cell: ({ name }) => [...led(name)].join(" → "), end: true },
+      {
+        title: "Replicas",
+        count: ({ name }) => now.filter((p) => p.replicas?.includes(name)).length,
+        wide: true,
+      },
+      {
+        title: "",
+        cell: ({ name, up }) =>
+          name === this.query.get("if")
+            ? button("Back to now", () => this.choose({ if: "" }))
+            : button(up ? "If it is lost" : "If it returns", () => this.choose({ if: name })),
+        end: true,
+      },
+    ]);
+  }
+}
+
+/** @param {Placement[]} now @param {WhatIf} whatIf @returns {Move[]} */
+function movesOf(now, { leaders }) {
+  const all = now.map(({ shard, leader }) => ({
+    shard,
+    what: "leadership",
+    from: leader,
+    to: leaders[shard],
+  }));
+  return all.filter(({ from, to }) => from !== to);
+}
+
+/** @param {WhatIf} whatIf */
+function verdict({ event, leaders, cluster_has_majority, queues_lost, connections_lost }) {
+  if (!cluster_has_majority)
+    return notice("bad", "The cluster would stand still", "No majority of its nodes would be up.");
+  const unled = leaders.filter((leader) => !leader).length;
+  const cost =
+    event === "return"
+      ? "The node takes its shards back as it catches up."
+      : `${counted(connections_lost, "connection")} would break, and ${counted(queues_lost, "queue")} in its memory would be lost.`;
+  if (unled) return notice("bad", `${counted(unled, "shard")} would have no majority`, cost);
+  return notice(queues_lost ? "warn" : "good", "Every durable queue would be served", cost);
+}
+
+/** @param {Move[]} moves */
+function movesTable(moves) {
+  const alike = Map.groupBy(moves, ({ what, from, to }) => JSON.stringify([what, from, to]));
+  return table([...alike.values()], "Nothing.", [
+    { title: "What", cell: ([move]) => move.what },
+    { title: "From", cell: ([move]) => move.from ?? "–" },
+    { title: "To", cell: ([move]) => move.to ?? "–" },
+    { title: "Shards", cell: (all) => all.map(({ shard }) => shard).join(", ") },
+  ]);
+}

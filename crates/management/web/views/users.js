@@ -1,0 +1,95 @@
+// Users, their tags and their passwords.
+
+/** @import { Page, User } from "../api.js" */
+import { get, path, put, search } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { counted } from "../lib/format.js";
+import { address, View } from "../lib/view.js";
+import { ask, destroyButton } from "../parts/dialog.js";
+import { checkbox, input, nameField } from "../parts/fields.js";
+import { Listing } from "../parts/listing.js";
+import { mustBeNew } from "../parts/unique.js";
+import { badge, button, heading } from "../parts/widgets.js";
+
+const TAGS = {
+  management: "uses this page in its virtual hosts",
+  policymaker: "also makes policies there",
+  monitoring: "also sees nodes and all clients",
+  administrator: "sees and changes everything",
+};
+
+/** @extends {View<Page<User>>} */
+export class UsersView extends View {
+  /** @type {Listing<User>} */
+  #listing = new Listing(this);
+
+  load() {
+    return this.#listing.load("users");
+  }
+
+  /** @param {Page<User>} page */
+  render(page) {
+    return [
+      heading("Users", counted(page.total_count, "user"), button("Add user", edit, "primary")),
+      this.#listing.card(page, "users", [
+        {
+          title: "Name",
+          cell: ({ name }) =>
+            h("a", { href: address("permissions") + search({ user: name }) }, name),
+          sort: "name",
+        },
+        {
+          title: "Tags",
+          cell: (user) =>
+            h(
+              "span",
+              "row",
+              user.tags.map((tag) => badge(tag)),
+            ),
+        },
+        { title: "Password", cell: (user) => (user.password_hash ? "set" : "none"), wide: true },
+        { title: "", cell: (user) => !user.tags.includes("protected") && actions(user), end: true },
+      ]),
+    ];
+  }
+}
+
+/** @param {User} user */
+function actions(user) {
+  const loss = "Its permissions and limits go with it, and its connections are closed.";
+  return [
+    button("Edit", () => edit(user)),
+    destroyButton("Delete", `user “${user.name}”`, loss, () => path`users/${user.name}`),
+  ];
+}
+
+/** @param {User} [user] */
+function edit(user) {
+  const known = Object.keys(TAGS);
+  ask({
+    title: user ? "Edit the user" : "Add a user",
+    verb: "Save",
+    body: [
+      nameField(user?.name),
+      input("Password", "password", {
+        type: "password",
+        autocomplete: "new-password",
+        placeholder: user ? "Unchanged" : "None: certificates only",
+      }),
+      Object.entries(TAGS).map(([tag, words]) =>
+        checkbox(`${tag}: ${words}`, tag, user?.tags.includes(tag)),
+      ),
+    ],
+    async act(form) {
+      const target = path`users/${form.name}`;
+      if (!user) await mustBeNew(target);
+      const others = user?.tags.filter((tag) => !known.includes(tag)) ?? [];
+      const tags = [...known.filter((tag) => form[tag]), ...others];
+      if (form.password || !user)
+        return put(target, { tags, password: form.password || undefined });
+      // A user that is saved without a password loses the one that it has.
+      const { password_hash, hashing_algorithm } = await get(target);
+      return put(target, password_hash ? { tags, password_hash, hashing_algorithm } : { tags });
+    },
+  });
+}

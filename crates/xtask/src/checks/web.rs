@@ -1,0 +1,19 @@
+//! Types, lints and formatting of the web page, by the tools of `crates/management/package.json`.
+
+use anyhow::Result;
+
+use crate::packages::{self, Need};
+use crate::repository::Repository;
+use crate::run;
+
+/// Installs the locked versions of the tools, and runs them.
+pub fn lint(repository: &Repository) -> Result<()> {
+    packages::ensure(&[Need::program("npm", "npm", "npm, to check the web page")])?;
+    let npm = |words: &[&str]| {
+        let mut npm = repository.command("npm");
+        npm.current_dir(repository.root.join("crates/management"));
+        run::visibly(npm.args(words))
+    };
+    npm(&["ci", "--ignore-scripts", "--no-audit", "--no-fund"])?;
+    npm(&["run", "--silent", "check"])
+}

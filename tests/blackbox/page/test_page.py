@@ -1,0 +1,302 @@
+"""Each view and each action of the web page, on a cluster with traffic. The API is the witness of what a button did."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import statistics
+
+import pika
+import pytest
+from playwright.sync_api import Error, expect
+
+import shop
+from browser import MARKUP
+from targets import ApiError, eventually
+
+pytestmark = pytest.mark.alone("a browser takes a whole processor")
+
+#: Names of screenshots, the addresses of their views, and a text that each must show.
+VIEWS = {
+    "overview": ([""], "shipping.express"), "queues": (["queues"], MARKUP), "queue": (["queues", "/", "billing"], "billing-worker"),
+    "exchanges": (["exchanges"], "amq.default"), "exchange": (["exchanges", "/", "notify"], MARKUP), "topology": (["topology"], "10 of 10 bindings"),
+    "ring": (["ring"], "node3"), "connections": (["connections"], MARKUP), "channels": (["channels"], "(1)"), "policies": (["policies"], "catch-all"),
+    "limits": (["limits"], "No limits"), "vhosts": (["vhosts"], "1 virtual host"), "users": (["users"], "administrator"),
+    "permissions": (["permissions"], ".*"), "definitions": (["definitions"], "dry run"), "log": (["log"], "INFO"),
+}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def traffic(cluster):
+    with shop.running(cluster):
+        yield
+
+
+@pytest.fixture
+def vhost(api):
+    """A virtual host beside the shop's. It comes before `tab` among a test's fixtures, so that the login knows of it."""
+    api.put("vhosts", "lab")
+    yield "lab"
+    api.delete("vhosts", "lab")
+
+
+def status(api, *path, method="GET"):
+    try:
+        return api.request(method, *path)[0]
+    except ApiError as error:
+        return error.status
+
+
+def test_a_login_holds_on_every_node_until_it_ends(cluster, api, new_tab):
+    api.put("users", "zoë", body={"password": "sécret:1", "tags": "management"})
+    tab = new_tab()
+    tab.fill(tab.page.locator("form"), User="zoë", Password="wrong")
+    tab.press("Log in")
+    expect(tab.page.get_by_role("alert")).to_contain_text("Login failed")
+    tab.shoot("login")
+    tab.log_in("zoë", "sécret:1").page.reload()
+    expect(tab.main).to_contain_text("Overview")
+    kept = tab.page.evaluate("({...localStorage, ...sessionStorage})")
+    assert list(kept) == ["warren.token"] and not tab.page.context.cookies()
+    elsewhere = cluster.api(3)
+    elsewhere.authorization = f"Bearer {kept['warren.token']}"
+    assert elsewhere.get("whoami")["name"] == "zoë"
+    tab.press("Log out")
+    expect(tab.page.locator("h1")).to_have_text("Log in to Warren")
+    assert status(elsewhere, "whoami") == 401
+    tab.log_in("zoë", "sécret:1")
+    api.delete("users", "zoë")
+    expect(tab.page.locator("form")).to_contain_text("Your login has ended")
+
+
+def test_the_browser_refuses_markup_from_text(new_tab):
+    tab = new_tab()
+    policy = tab.page.reload().headers["content-security-policy"]
+    assert "default-src 'none'; script-src 'self';" in policy and "unsafe" not in policy
+    with pytest.raises(Error, match="TrustedHTML"):
+        tab.page.evaluate("document.body.innerHTML = '<b>x</b>'")
+    tab.page.close()
+    tab.faults.clear()
+
+
+def test_buttons_follow_permissions(cluster, api, new_tab):
+    api.put("users", "reader", body={"password": "p", "tags": "management"})
+    api.put("permissions", "/", "reader", body={"configure": "", "write": "", "read": "(?i)^REFUNDS$"})
+    tab = new_tab().log_in("reader", "p")
+    assert not {"Ring", "Users", "Permissions", "Definitions", "Log"} & set(tab.page.locator("nav a").all_inner_texts())
+    for address in (["queues"], ["queues", "/", "billing"], ["exchanges"], ["exchanges", "/", "orders"], ["policies"], ["limits"], ["vhosts"]):
+        tab.go(*address)
+        expect(tab.main.locator("button:not(th *)")).to_have_count(0)
+    tab.go("queues", "/", "refunds")
+    expect(tab.main.locator("button.danger")).to_have_text(["Purge"])
+    reader = cluster.api(1)
+    reader.authorization = "Bearer " + tab.page.evaluate("localStorage['warren.token']")
+    assert [status(reader, "queues", "/", name, "contents", method="DELETE") for name in ("refunds", "billing")] == [204, 401]
+    api.delete("users", "reader")
+
+
+def test_a_queue_and_an_exchange_from_declaration_to_deletion(api, vhost, tab):
+    tab.go("queues")
+    tab.press("Add queue")
+    tab.submit(Name=MARKUP, Virtual_host=vhost, Type="quorum", Arguments="x-max-length = 7")
+    assert api.get("queues", vhost, MARKUP)["arguments"] == {"x-queue-type": "quorum", "x-max-length": 7}
+    tab.go("exchanges")
+    tab.press("Add exchange")
+    tab.submit(Name=MARKUP, Virtual_host=vhost)
+    tab.main.get_by_role("link", name=MARKUP).click()
+    tab.press("Bind", tab.card("Routes to"))
+    tab.submit(To=MARKUP, Binding_key=MARKUP)
+    tab.press("Publish")
+    tab.press("Publish", tab.dialog)
+    expect(tab.dialog).to_contain_text("reached no queue")
+    tab.submit(Routing_key=MARKUP, Payload="hello", Headers="id = 9007199254740993", Properties="message_id = 12")
+    [message] = api.post("queues", vhost, MARKUP, "get", body={"count": 9, "ackmode": "ack_requeue_true", "encoding": "auto"})
+    assert (message["payload"], message["properties"]) == ("hello", {"delivery_mode": 2, "message_id": "12", "headers": {"id": 9007199254740993}})
+    tab.destroy("Unbind", MARKUP)
+    assert api.get("exchanges", vhost, MARKUP, "bindings", "source") == []
+    tab.destroy("Delete", MARKUP)
+    assert status(api, "exchanges", vhost, MARKUP) == 404
+    tab.go("queues", vhost, MARKUP)
+    tab.press("Delete")
+    tab.shoot("delete")
+    tab.page.keyboard.press("Enter")
+    expect(tab.dialog).to_have_count(0)
+    assert api.get("queues", vhost, MARKUP)["messages"] == 1, "a stray Enter cancels"
+    tab.destroy("Purge", MARKUP)
+    eventually(lambda: api.get("queues", vhost, MARKUP)["messages"] == 0, 30)
+    tab.destroy("Delete", MARKUP)
+    assert status(api, "queues", vhost, MARKUP) == 404
+
+
+def test_queues_are_found_and_sorted_by_keyboard(tab):
+    tab.go("queues")
+    tab.page.keyboard.type("/ship")
+    names = tab.rows().get_by_role("link")
+    expect(names).to_have_text(["shipping.express", "shipping.standard"])
+    expect(tab.main.get_by_role("searchbox")).to_be_focused()
+    tab.page.keyboard.press("Tab")
+    for order in ("ascending", "descending"):
+        tab.page.keyboard.press("Enter")
+        expect(tab.main.locator("th").first).to_have_attribute("aria-sort", order)
+    tab.page.reload()
+    expect(names).to_have_text(["shipping.standard", "shipping.express"])
+    names.first.press("Enter")
+    expect(tab.rows(within=tab.card("Replicas"))).to_have_text([re.compile(r"(leader|follower)\d+$")] * 3)
+
+
+def test_every_node_knows_the_lag_of_replicas(cluster):
+    for node in cluster.all():
+        eventually(lambda: len(cluster.api(node).get("queues", "quorum", "/", "billing", "status")["lags"]) == 3, 30)
+
+
+def test_the_way_of_a_message_lights_up(tab):
+    tab.go("topology")
+    lit = tab.main.locator(".box.queue.lit title")
+    tab.fill(tab.main, Exchange="orders", Routing_key="order.paid.eu", Headers="speed = express")
+    expect(lit).to_have_text(["audit", "billing", "shipping.express"])
+    expect(tab.rows("refunds")).to_contain_text("word 2 ('refund') finds nothing that fits")
+    tab.shoot("topology-traced")
+    tab.fill(tab.main, Routing_key="typo")
+    expect(lit).to_have_text(["lost-and-found"])
+
+    def width(edge):
+        return float(tab.main.locator(".edge", has_text=edge).locator("path").get_attribute("stroke-width"))
+
+    eventually(lambda: width("orders → billing") > width("notify → mail") > width("orders → refunds"), 30)
+
+
+def test_a_thousand_bindings_and_a_cycle_stay_readable(api, vhost, tab):
+    bindings = [("devices", f"device-{n}", f"id.{n}", {}) for n in range(1000)] + [("devices", "echo", "echo", {}), ("echo", "devices", "", {})]
+    api.post("definitions", vhost, body=shop.definitions({"devices": "direct", "echo": "fanout"}, bindings))
+    tab.fill(tab.page.locator("aside"), Scope=vhost)
+    tab.go("topology")
+    expect(tab.main).to_contain_text("7 of 1,002 bindings shown")
+    tab.fill(tab.main, Exchange="devices", Routing_key="id.777")
+    expect(tab.main.locator(".box.queue.lit title")).to_have_text(["device-777"])
+    tab.shoot("topology-folded")
+    tab.main.locator(".box.fold", has_text="995 more").click()
+    expect(tab.main).to_contain_text("41 of 1,002 bindings shown")
+    tab.fill(tab.main, Exchange="", Find_names_and_keys="ID.555")
+    expect(tab.main.locator(".box.queue title")).to_have_text(["device-555"])
+
+
+@pytest.mark.parametrize("noun, route, outlook", [("policy", "policies", "billing: “bounded” wins"), ("operator policy", "operator-policies", "billing")])
+def test_a_policy_shows_its_matches_before_it_is_saved(api, tab, noun, route, outlook):
+    tab.go("policies")
+    tab.press(f"Add {noun}")
+    tab.fill(tab.dialog, Name=MARKUP, Pattern="(")
+    expect(tab.dialog).to_contain_text("no regular expression")
+    tab.fill(tab.dialog, Pattern="ing", Definition="max-length = 90000")
+    expect(tab.dialog.locator(".badge")).to_have_text([outlook, "shipping.express", "shipping.standard"])
+    tab.shoot(f"{route}-preview")
+    tab.submit()
+    tab.press("Edit", tab.rows(MARKUP))
+    tab.submit(Priority="2")
+    saved = api.get(route, "/", MARKUP)
+    assert (saved["pattern"], saved["priority"], saved["definition"]) == ("ing", 2, {"max-length": 90000})
+    tab.destroy("Delete", MARKUP, tab.rows(MARKUP))
+    assert status(api, route, "/", MARKUP) == 404
+
+
+def test_a_tenant_is_set_up_and_taken_away(cluster, api, tab):
+    tab.go("vhosts")
+    tab.press("Add virtual host")
+    tab.submit(Name=MARKUP)
+    tab.press("Edit", tab.rows(MARKUP))
+    tab.submit(Description="A tenant")
+    assert api.get("vhosts", MARKUP)["description"] == "A tenant"
+    tab.go("users")
+    tab.press("Add user")
+    for name, refusal in (("guest", "That name is taken"), ("..", "cannot address")):
+        tab.fill(tab.dialog, Name=name)
+        tab.press("Save")
+        expect(tab.dialog).to_contain_text(refusal)
+    tab.submit(Name=MARKUP, Password="p")
+    tab.press("Edit", tab.rows(MARKUP))
+    tab.dialog.get_by_label("monitoring").check()
+    tab.submit()
+    assert cluster.api(1, MARKUP, "p").get("whoami")["tags"] == ["monitoring"], "its password stays"
+    both = {"User": MARKUP, "Virtual_host": MARKUP}
+    for view, card, fields, route, saved in (
+        ("permissions", "Queues and exchanges", {**both, "Read": "^r"}, ["users", MARKUP, "permissions"], {"read": "^r"}),
+        ("permissions", "Routing keys of topic exchanges", {**both, "Exchange": "amq.topic", "Write": "^w"}, ["topic-permissions"], {"write": "^w"}),
+        ("limits", "Virtual hosts", {"Virtual_host": MARKUP, "Limit": "max-queues", "Value": "3"}, ["vhost-limits"], {"value": {"max-queues": 3}}),
+        ("limits", "Users", {"User": MARKUP, "Value": "4"}, ["user-limits"], {"value": {"max-connections": 4}}),
+    ):
+        tab.go(view)
+        tab.press("Set", tab.card(card))
+        tab.submit(**fields)
+        assert saved.items() <= api.get(*route)[0].items()
+        tab.destroy("Remove", MARKUP, tab.rows(MARKUP, tab.card(card)).filter(has_not_text="guest"))
+        assert api.get(*route) == []
+    for view in ("users", "vhosts"):
+        tab.go(view)
+        tab.destroy("Delete", MARKUP, tab.rows(MARKUP))
+        assert status(api, view, MARKUP) == 404
+
+
+def test_a_connection_is_looked_at_and_closed(cluster, tab):
+    connection = pika.BlockingConnection(pika.ConnectionParameters(*cluster.amqp(3), client_properties={"connection_name": "stray", MARKUP: MARKUP}))
+    connection.channel().basic_consume("refunds", print, consumer_tag=MARKUP)
+    tab.go("connections")
+    tab.rows("stray").get_by_role("link").click()
+    expect(tab.card("Client")).to_contain_text(MARKUP)
+    tab.shoot("connection")
+    tab.card("Channels").get_by_role("link").click()
+    expect(tab.card("Consumers")).to_contain_text(MARKUP)
+    tab.shoot("channel")
+    tab.page.go_back()
+    tab.destroy("Close", "of guest")
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
+        connection.sleep(30)
+
+
+def test_definitions_go_out_and_come_in_after_a_dry_run(api, vhost, tab):
+    tab.go("definitions")
+    tab.fill(tab.page.locator("aside"), Scope="/")
+    with tab.page.expect_download() as download:
+        tab.press("Download")
+    exported = download.value.path().read_bytes()
+    assert len(json.loads(exported)["bindings"]) == len(shop.BINDINGS)
+    tab.fill(tab.page.locator("aside"), Scope=vhost)
+    for content, said in ((b"{", "cannot be imported"), (exported, "Dry run of")):
+        tab.main.get_by_label("File").set_input_files({"name": "shop.json", "mimeType": "application/json", "buffer": content})
+        expect(tab.main).to_contain_text(said)
+    expect(tab.rows("bindings").locator("td")).to_have_text(["bindings", "10", "10", "0"])
+    tab.shoot("definitions-dry-run")
+    assert api.get("queues", vhost) == []
+    tab.destroy("Import", vhost)
+    assert len(api.get("queues", vhost)) == 8
+
+
+def test_the_log_is_live(cluster, tab):
+    tab.go("log")
+    tab.fill(tab.main, Find_lines="<b>nobody")
+    expect(tab.main).to_contain_text("No lines")
+    tab.press("Pause")
+    tab.press("Follow")
+    with contextlib.suppress(ApiError):
+        cluster.api(1, "<b>nobody", "p").get("whoami")
+    expect(tab.main.locator(".log")).to_contain_text("there is no user '<b>nobody'")
+
+
+def test_history_is_there_at_the_first_look_and_true(cluster, new_tab):
+    def is_true():
+        rates = [sample["publish"] for sample in cluster.api(3).get("history")["samples"]]
+        return len(rates) >= 4 and statistics.median(rates) == pytest.approx(shop.A_SECOND, rel=0.1)
+
+    eventually(is_true, 60, "a node that nobody looked at has recorded the rate at another")
+    chart = new_tab(3).log_in().card("Messages a second").get_by_role("group")
+    assert sum(line.get_attribute("d").count(" ") for line in chart.locator(".publish .line").all()) >= 4
+    eventually(lambda: chart.press("ArrowLeft") or re.search(r"In \d", chart.inner_text()), 30, "the arrow keys read a sample")
+
+
+@pytest.mark.parametrize("suffix, options", [("", {}), ("-phone-dark", {"viewport": {"width": 390, "height": 800}, "color_scheme": "dark"})])
+def test_every_view(new_tab, suffix, options):
+    tab = new_tab(**options).log_in()
+    assert tab.page.locator("nav a").count() == len({address[0] for address, _ in VIEWS.values()})
+    for name, (address, text) in VIEWS.items():
+        tab.go(*address)
+        expect(tab.main).to_contain_text(text)
+        tab.shoot(name + suffix)

@@ -1,0 +1,72 @@
+"""The web page while nodes die, and with 100,000 queues."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+from playwright.sync_api import expect
+
+from targets import eventually
+
+pytestmark = pytest.mark.alone("a browser takes a whole processor, and its time is measured")
+
+
+def test_a_node_dies_meanwhile_as_the_ring_foretold(cluster, api, new_tab):
+    def leaders():
+        return api.get("ring")["owners"]
+
+    eventually(lambda: not api.get("ring")["moves"], 60, "the ring has settled")
+    tab, orphan = new_tab().log_in(), new_tab(3).log_in()
+    tab.press("Theme: auto")
+    tab.press("Theme: light")
+    expect(tab.page.locator("html")).to_have_css("color-scheme", "dark")
+    tab.go("ring")
+    tab.press("If it is lost", tab.rows("node3", tab.card("Nodes")))
+    expect(tab.main).to_contain_text("Every durable queue would be served")
+    before, foretold = leaders(), api.get("ring", "what-if", "node3")["leaders"]
+    expect(tab.main.locator(".shard:not(.dim)")).to_have_count(before.count("node3"))
+    tab.shoot("ring-what-if")
+    tab.go("")
+    expect(tab.card("node3")).to_contain_text("running")
+
+    cluster.kill(3)
+    expect(tab.main).to_contain_text("node3 is down")
+    tab.shoot("overview-node-down")
+    expect(orphan.main.get_by_role("alert")).to_contain_text("The node does not answer")
+    expect(orphan.card("node1")).to_be_visible()
+    eventually(lambda: leaders() == foretold, 60, "the leaders are those that were foretold")
+    tab.go("ring")
+    tab.press("If it is lost", tab.rows("node2", tab.card("Nodes")))
+    expect(tab.main).to_contain_text("The cluster would stand still")
+    tab.press("If it returns")
+    expect(tab.card("After the return of node3")).to_be_visible()
+    foretold = api.get("ring", "what-if", "node3")["leaders"]
+
+    cluster.start(3)
+    eventually(lambda: leaders() == foretold, 60, "the leaders have gone home")
+    expect(orphan.page.locator("h1")).to_have_text("Log in to Warren")
+
+
+def test_the_first_view_of_100_000_queues_takes_less_than_a_second(api, tab):
+    for first in range(0, 100_000, 10_000):
+        api.post("definitions", "/", body={"queues": [{"name": f"q-{n:06}", "durable": True} for n in range(first, first + 10_000)]})
+
+    def seconds():
+        begun = time.monotonic()
+        tab.page.reload()
+        tab.main.get_by_text("100,000 queues").wait_for()
+        return time.monotonic() - begun
+
+    for view in ("", "queues"):
+        tab.go(view)
+        # Other work on the machine only ever adds time, so the best try is the page's own.
+        eventually(lambda: seconds() < 1, 60, f"#/{view} is drawn within a second")
+    tab.press("Next page")
+    expect(tab.rows().first).to_contain_text("q-000050")
+    tab.shoot("queues-100000")
+    api.post("exchanges", "/", "amq.default", "publish", body={"routing_key": "q-077777", "properties": {}, "payload": "", "payload_encoding": "string"})
+    tab.press("Ready")
+    expect(tab.rows().first).to_contain_text("q-077777")
+    tab.fill(tab.main, Find_queues="099999")
+    expect(tab.rows().get_by_role("link")).to_have_text(["q-099999"])
