@@ -39,6 +39,17 @@ pub struct Subscription {
     pub by_leave: bool,
 }
 
+/// A consumer's arguments. They are no part of [`Subscription`], whose form is older than level 3.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Terms {
+    /// Consumers of a higher priority are served first.
+    pub priority: i32,
+    /// How long it may hold a message, in place of what its queue allows.
+    pub timeout_ms: Option<u64>,
+    /// Its client does not acknowledge, whether or not its session does so for it.
+    pub no_ack: bool,
+}
+
 /// What a consumer does with messages that it holds.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Settlement {
@@ -52,6 +63,8 @@ pub enum Settlement {
     Discard,
     /// Back to their places, marked as redelivered.
     Requeue,
+    /// The same, and the delivery counts as failed. From level 3 on.
+    Fail,
 }
 
 /// How much more a session can take for one consumer before it has written out what it has.

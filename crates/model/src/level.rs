@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 1 | what every release knows |
 //! | 2 | [`Command::Import`] and [`Command::RaiseLevel`]; a node asks whether the cluster has gone on without a break before it comes up |
-//! | 3 | two nodes that both know it tell each other which editions of their data there are; the patterns of policies may look around; a policy passes over queues whose type lacks one of its keys; direct replies |
+//! | 3 | two nodes that both know it tell each other which editions of their data there are; the patterns of policies may look around; a policy passes over queues whose type lacks one of its keys; direct replies; queues obey their rules |
 //!
 //! Whoever adds a command or a request gives it the next level, in the release that brings it. A form that is there never changes:
 //! `golden` tests hold it to its bytes.
@@ -32,6 +32,8 @@ impl Level {
     pub const DIRECT_REPLIES: Level = Level(3);
     /// From here on a node knows what the edition of a node's data is.
     pub const EDITIONS: Level = Level(3);
+    /// From here on queues obey their [`crate::Rules`], and shards' entries carry times and marks.
+    pub const QUEUE_RULES: Level = Level(3);
     /// From here on the patterns of policies may look around.
     pub const LOOKING_AROUND: Level = Level(3);
     /// From here on a policy passes over queues whose type lacks one of its keys.

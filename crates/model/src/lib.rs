@@ -12,15 +12,18 @@
 pub mod command;
 pub mod consumer;
 pub mod definition;
+pub mod head;
 pub mod ids;
 pub mod level;
 pub mod message;
 pub mod outcome;
 pub mod planted;
+pub mod rules;
 
 pub use command::Command;
-pub use consumer::{ConsumerId, Credit, QueueRef, Settlement, Subscription};
+pub use consumer::{ConsumerId, Credit, QueueRef, Settlement, Subscription, Terms};
 pub use definition::Definition;
 pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 pub use level::Level;
 pub use outcome::{Outcome, Refusal};
+pub use rules::Rules;

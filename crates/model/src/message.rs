@@ -9,6 +9,8 @@
 pub const RECORD_HEADER: usize = 12;
 /// The only version of the record there is so far.
 const VERSION: u8 = 1;
+/// Where its flags stand; all but the next one are [`crate::head::Flags`].
+pub(crate) const FLAGS_AT: usize = 10;
 /// Flag: delivery mode 2.
 const PERSISTENT: u8 = 1;
 
@@ -81,7 +83,7 @@ impl<'a> Message<'a> {
             routing_key,
             properties,
             body,
-            persistent: head[10] & PERSISTENT != 0,
+            persistent: head[FLAGS_AT] & PERSISTENT != 0,
         })
     }
 }
@@ -102,7 +104,7 @@ pub fn append_head(
     head[4..8].copy_from_slice(&(properties.len() as u32).to_le_bytes());
     head[8] = exchange.len() as u8;
     head[9] = routing_key.len() as u8;
-    head[10] = if persistent { PERSISTENT } else { 0 };
+    head[FLAGS_AT] = if persistent { PERSISTENT } else { 0 };
     head[11] = VERSION;
     out.extend_from_slice(&head);
     out.extend_from_slice(exchange);

@@ -61,6 +61,12 @@ bugs! {
     AnswersTooEarly "answers-too-early" "a leader answers what depends on consumers before it may deliver to them",
     ShardsWander "shards-wander" "a leader hands its shards to nodes that are not to lead them",
     RefusedButSent "refused-but-sent" "publishes that a leader may have taken are refused",
+    AllConsumersActive "all-consumers-active" "a queue with a single active consumer delivers to all of them",
+    DeadLetterSettledEarly "dead-letter-settled-early" "a dead letter leaves its queue before its targets have it",
+    DeathsForgotten "deaths-forgotten" "a new leader delivers messages that were on their way to the dead-letter exchange",
+    ExpiresEarly "expires-early" "a message expires after half of its time",
+    DelaysForgotten "delays-forgotten" "a new leader delivers delayed messages at once",
+    RefusalsForgotten "refusals-forgotten" "a publish that a full queue has refused is confirmed when it comes again",
 }
 
 #[cfg(feature = "planted-bugs")]

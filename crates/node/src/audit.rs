@@ -93,6 +93,12 @@ pub fn change_refused(who: &Who, action: &str, vhost: &str, object: &str, reason
     tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail = "", outcome = "refused", reason);
 }
 
+/// An operator has paused a queue, or moved or deleted messages of it.
+pub fn queue_changed(who: &Who, action: &str, vhost: &str, object: &str, detail: &str) {
+    let Who { user, peer, via } = who;
+    tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail, outcome = "done", reason = "");
+}
+
 /// Somebody closes a client's connection; `outcome` is what came of it.
 pub fn connection_closed(who: &Who, connection: &ConnectionInfo, reason: &str, outcome: &str) {
     let Who { user, peer, via } = who;

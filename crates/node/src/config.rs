@@ -84,6 +84,13 @@ pub struct Settings {
     pub metrics_objects_max: usize,
     /// How much of the shards' logs is kept.
     pub logs: ShardLogs,
+    /// Milliseconds since the Unix epoch, by which messages expire: the system's, or a simulation's.
+    pub wall_clock_ms: fn() -> u64,
+}
+
+fn system_clock_ms() -> u64 {
+    let since_epoch = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    since_epoch.as_millis() as u64
 }
 
 /// How much of a shard's log is kept. The usual sizes suit disks; a simulation takes smaller ones, so that checkpoints, purges and transfers of whole states
@@ -129,6 +136,7 @@ impl Default for Settings {
             queue_write_checks: false,
             metrics_objects_max: 0,
             logs: ShardLogs::default(),
+            wall_clock_ms: system_clock_ms,
         }
     }
 }

@@ -465,6 +465,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 session.leave_back(consumer, unused, client)
             }
             Inbox::Owner(ToSession::Cancelled { consumer }) => client.cancelled(session, consumer),
+            Inbox::Owner(ToSession::Activity { consumer, active }) => {
+                client.set_single_active(consumer, active)
+            }
+            Inbox::Owner(ToSession::TimedOut {
+                consumer,
+                positions,
+                timeout_ms,
+            }) => client.timed_out(session, consumer, &positions, timeout_ms),
             Inbox::Reply { channel, id, reply } => session.reply(channel, id, reply, client),
             Inbox::DirectReply(reply) => {
                 let (before, head) = (session.out().len(), &reply.head);

@@ -1,14 +1,13 @@
 //! How many messages and consumers queues have, asked of their owners wherever they are: for listings.
 
+use crate::lanes::LaneMessage;
 use crate::leaders::Leader;
-use crate::meter::{MessageStats, rated};
 use crate::node::Node;
+use crate::queue_rows::{self, QueueStats};
 use crate::view::Ownership;
-use crate::worker::LaneMessage;
 use bytes::Bytes;
 use futures::future::join_all;
 use rkyv::rancor;
-use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,89 +25,6 @@ const LOOK_AFTER: Duration = Duration::from_millis(5);
 
 /// What a lane says of one of its queues.
 pub(crate) type Counted = (QueueId, Counts, QueueStats);
-
-/// How many messages went through a queue.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Flow {
-    pub(crate) publish: u64,
-    /// To consumers and to gets.
-    pub(crate) deliver_get: u64,
-    pub(crate) redeliver: u64,
-    pub(crate) ack: u64,
-}
-
-impl std::ops::Sub for Flow {
-    type Output = Self;
-
-    fn sub(self, earlier: Self) -> Self {
-        Self {
-            publish: self.publish - earlier.publish,
-            deliver_get: self.deliver_get - earlier.deliver_get,
-            redeliver: self.redeliver - earlier.redeliver,
-            ack: self.ack - earlier.ack,
-        }
-    }
-}
-
-/// How many messages went through a queue at its present owner, and how many lately.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct QueueStats {
-    pub(crate) total: Flow,
-    pub(crate) recent: Flow,
-    pub(crate) over_ms: u64,
-}
-
-impl QueueStats {
-    /// By RabbitMQ's names.
-    pub fn messages(&self) -> MessageStats {
-        let (total, recent) = (&self.total, &self.recent);
-        let over = Duration::from_millis(self.over_ms);
-        [
-            ("publish", total.publish, recent.publish),
-            ("deliver_get", total.deliver_get, recent.deliver_get),
-            ("redeliver", total.redeliver, recent.redeliver),
-            ("ack", total.ack, recent.ack),
-        ]
-        .into_iter()
-        .filter(|(_, total, _)| *total > 0)
-        .map(|(name, total, recent)| (name.to_owned(), rated(total, recent, over)))
-        .collect()
-    }
-}
-
-/// A queue's numbers as they cross between nodes.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy)]
-struct Row {
-    queue: u64,
-    ready: u64,
-    unacked: u64,
-    bytes: u64,
-    consumers: u32,
-    stats: QueueStats,
-}
-
-impl Row {
-    fn of((id, counts, stats): Counted) -> Self {
-        Self {
-            queue: id.0,
-            ready: counts.ready,
-            unacked: counts.unacked,
-            bytes: counts.bytes,
-            consumers: counts.consumers,
-            stats,
-        }
-    }
-
-    fn read(self) -> Counted {
-        let counts = Counts {
-            ready: self.ready,
-            unacked: self.unacked,
-            bytes: self.bytes,
-            consumers: self.consumers,
-        };
-        (QueueId(self.queue), counts, self.stats)
-    }
-}
 
 /// What a lane, or a whole node, says of its queues.
 #[derive(Debug, Default)]
@@ -263,16 +179,16 @@ impl Node {
         deadline: Duration,
     ) -> Option<Told> {
         let head = Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(wanted).ok()?);
+        let form = queue_rows::form(self.metadata().table().read().level());
         let frame = Frame {
             head,
-            bulk: Bytes::new(),
+            bulk: form.clone(),
         };
         let reply = self.ask_peer(node, frame, deadline).await?;
         let led = rkyv::from_bytes::<Vec<u16>, rancor::Error>(&reply.head).ok()?;
-        let rows = rkyv::from_bytes::<Vec<Row>, rancor::Error>(&reply.bulk).ok()?;
         Some(Told {
             led: led.into_iter().map(ShardId).collect(),
-            queues: rows.into_iter().map(Row::read).collect(),
+            queues: queue_rows::decode(&form, &reply.bulk).ok()?,
         })
     }
 }
@@ -316,10 +232,9 @@ pub(crate) fn answer(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
     tokio::spawn(async move {
         let told = node.counts_here(ids).await;
         let led: Vec<u16> = told.led.into_iter().map(|shard| shard.0).collect();
-        let rows: Vec<Row> = told.queues.into_iter().map(Row::of).collect();
         let encoded = (
             rkyv::to_bytes::<rancor::Error>(&led),
-            rkyv::to_bytes::<rancor::Error>(&rows),
+            queue_rows::encode(&frame.bulk, &told.queues),
         );
         if let (Ok(head), Ok(bulk)) = encoded {
             reply.send(Frame {

@@ -4,10 +4,10 @@
 //! replicas are to be, and they follow at their pace. And a majority of the metadata group's must route without it, which only those may that have applied everything.
 //! A node that does not answer, or is of a release that does not know the question, is waited for.
 
+use crate::lanes::BACKED_WITHIN;
 use crate::node::Node;
 use crate::observe::{Observed, Question};
 use crate::replicas::has_caught_up;
-use crate::worker::CONFIRMED;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -123,7 +123,7 @@ impl Node {
         let led = self.leaders().of(self.id()).into_iter();
         let led = led.map(|(shard, _)| shard);
         let led: Vec<ShardId> = led
-            .filter(|shard| self.shards().confirmed_within(*shard, CONFIRMED))
+            .filter(|shard| self.shards().confirmed_within(*shard, BACKED_WITHIN))
             .collect();
         let goes_on = |shard: &&ShardId| {
             let status = self.shards().status(**shard);

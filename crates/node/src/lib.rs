@@ -1,7 +1,7 @@
 //! A whole node as a library: the server binary and the simulator run the same code.
 //!
 //! Flow: [`Node::start`] opens the storage's identity, the metadata group and the links; [`Node::serve`] runs one client connection. A publish goes from
-//! its session ([`client`]) to the lane of its queue's owner ([`worker`]) and from there to the consumer's session ([`connection`]).
+//! its session ([`client`]) to the lane of its queue's owner ([`lanes`]) and from there to the consumer's session ([`connection`]).
 //! Seams: the storage, the UDP network and the byte stream of a client are given by the caller; time is tokio's, randomness comes from one seed.
 //! Invariants: a node routes only while it holds its lease; a session's traffic to one queue is never reordered; memory a connection is bounded.
 
@@ -18,10 +18,9 @@ mod credentials;
 mod denials;
 mod dispensable;
 mod history;
-mod hosted;
 mod intake;
-mod keep;
 mod lag;
+mod lanes;
 mod latency;
 mod leaders;
 mod limits;
@@ -32,16 +31,17 @@ mod moves;
 mod node;
 mod observe;
 mod older;
-mod outbox;
 mod owners;
 mod parting;
 mod permissions;
 mod publisher;
+mod queue_rows;
 mod recovery;
 mod registry;
 mod replicas;
 mod replies;
 mod roster;
+pub mod shelves;
 pub mod spans;
 mod table_diff;
 #[cfg(test)]
@@ -52,12 +52,11 @@ mod turns;
 mod vhosts;
 mod view;
 mod wire;
-mod worker;
 mod wrong_logins;
 
 pub use alarms::{FreeDisk, Low};
 pub use config::{Config, Files, Settings, ShardLogs};
-pub use counts::{QueueCounts, QueueStats};
+pub use counts::QueueCounts;
 pub use credentials::check_argon2id;
 pub use dispensable::InNeed;
 pub use history::{Busiest, Figures, Load, Sample};
@@ -72,6 +71,7 @@ pub use older::Remedy;
 pub use owners::leader_among;
 pub use publisher::Draft;
 pub use publisher::single::{PublishError, publish};
+pub use queue_rows::QueueStats;
 pub use registry::{
     Certificate, ChannelInfo, ConnectionInfo, ConsumerInfo, Detail, Live, Origin, TlsPeer,
 };

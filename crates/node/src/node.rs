@@ -1,7 +1,7 @@
 //! A whole node: metadata group, links, lanes of queues and client sessions, wired together.
 //!
 //! A publish: session → [`crate::publisher`] (routes, batches) → lane of the owner, here or over a link → for a replicated queue: the log of its shard, and back →
-//! [`crate::outbox`] → session of the consumer.
+//! session of the consumer.
 //! A declare: session → [`crate::client`] → `Metadata::propose` → applied on every node that may route → reply.
 
 mod exclusives;
@@ -20,6 +20,7 @@ use crate::connection::Inbox;
 use crate::denials::Denials;
 use crate::history::History;
 use crate::intake::Intake;
+use crate::lanes::{BACKED_WITHIN, Lane, LaneMessage};
 use crate::latency::{CommitLatency, Latency};
 use crate::leaders::{Leader, Leaders, Reattaching};
 use crate::limits::InUse;
@@ -35,9 +36,7 @@ use crate::roster::Roster;
 use crate::tickets::Tickets;
 use crate::traffic::Traffic;
 use crate::wire::LastLog;
-use crate::worker::{CONFIRMED, LaneMessage, Worker};
 use base64::Engine;
-use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -275,8 +274,8 @@ impl Node {
         if node.metadata.set(metadata.clone()).is_err() {
             unreachable!("a node is started once");
         }
-        for inbox in inboxes {
-            node.work.spawn(Worker::run(node.clone(), inbox));
+        for (number, inbox) in (0..).zip(inboxes) {
+            node.work.spawn(Lane::run(node.clone(), number, inbox));
         }
         let hello = Hello {
             cluster: cluster.map(|(cluster, _)| cluster),
@@ -595,17 +594,6 @@ impl Node {
         &*self.storage
     }
 
-    /// A message that was moved from the log to the store.
-    pub(crate) fn stored_message(&self, key: &[u8]) -> Option<Bytes> {
-        match self.storage.state().get(Space::Message, key) {
-            Ok(record) => record,
-            Err(error) => {
-                tracing::error!(%error, "a stored message cannot be read");
-                None
-            }
-        }
-    }
-
     /// Runs something that blocks on the disk where it holds up nobody.
     pub(crate) fn in_background(&self, work: impl FnOnce() + Send + 'static) {
         if self.config.seed.is_some() {
@@ -659,7 +647,7 @@ impl Node {
                     && !status.learners.contains(&node)
             })
             // A later leader may have made it a member again.
-            && self.shards().confirmed_within(shard, CONFIRMED)
+            && self.shards().confirmed_within(shard, BACKED_WITHIN)
     }
 
     /// Wakes the keeper of the shards.
@@ -787,7 +775,7 @@ impl Node {
         while !self.sessions.read().is_empty() && tokio::time::Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        self.to_all_lanes(|| LaneMessage::Reset);
+        self.to_all_lanes(|| LaneMessage::Reset(self.incarnation()));
         // The table may know a later one, if this node's data is older than it was and nobody was
         // there who would have said so.
         let known = {

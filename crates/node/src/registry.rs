@@ -182,6 +182,10 @@ pub struct ConsumerInfo {
     pub arguments: Vec<u8>,
     /// Its queue's owner serves it now.
     pub active: bool,
+    /// Whether it is the active one, if its queue has a single active consumer.
+    pub single_active: Option<bool>,
+    /// How long it may hold a message, if it says so itself.
+    pub timeout_ms: Option<u64>,
 }
 
 /// A connection in the registry.

@@ -6,8 +6,8 @@
 //! Invariants: a shard is founded once, by the nodes of its first placement; a replica is deleted on the word of its shard's leader only; a node does one change
 //! at a time, so that moves are paced.
 
-use crate::hosted::{Hosted, ShardMessage};
-use crate::keep;
+use crate::lanes::state_keys;
+use crate::lanes::{Hosted, ShardMessage};
 use crate::node::Node;
 use crate::owners::{Owners, preferred_leader};
 use crate::wire::{LastLog, ToNode};
@@ -280,7 +280,7 @@ impl Keeper {
         if shards > 0 && self.left_over.is_none() {
             let store = self.node.storage().state();
             let is_there = |shard: &ShardId| {
-                keep::is_kept(&*store, *shard)
+                state_keys::is_kept(&*store, *shard)
                     .and_then(|kept| Ok(kept || self.node.shards().has_entries(*shard)?))
                     .unwrap_or_else(|error| {
                         tracing::error!(shard = shard.0, %error, "it cannot be read what there is of a shard");
@@ -294,14 +294,14 @@ impl Keeper {
 
     async fn open(&self, shard: ShardId, found: Option<Vec<NodeId>>) -> Result<(), String> {
         let store = self.node.storage().state();
-        let kept = keep::load(&*store, shard).map_err(|error| error.to_string())?;
+        let kept = state_keys::load(&*store, shard).map_err(|error| error.to_string())?;
         let (hosted, position) = match kept {
             Some((hosted, position)) => (hosted, Some(position)),
             None => (Hosted::default(), None),
         };
         // What an earlier process was sent of a view and did not install.
         store
-            .write_spaces(keep::delete_generation(shard, hosted.generation + 1))
+            .write_spaces(state_keys::delete_generation(shard, hosted.generation + 1))
             .map_err(|error| error.to_string())?;
         self.node
             .to_shard(shard, ShardMessage::Opened(Box::new(hosted)));

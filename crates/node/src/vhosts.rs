@@ -1,9 +1,9 @@
 //! What is in virtual hosts: each node adds up its own queues and connections, so that an answer is as long as there are virtual hosts, however many queues there are.
 
-use crate::counts::QueueStats;
 use crate::meter::{MessageStats, Rated, add_stats};
 use crate::node::Node;
 use crate::observe::{LIVE_DEADLINE, Observed, Question};
+use crate::queue_rows::QueueStats;
 use crate::registry::Detail;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,54 +1,14 @@
-//! What sessions and queue owners say to each other, on one node and between nodes.
+//! Frames between nodes: the calls of sessions and queues ([`warren_queue::calls`]), and what nodes say as such.
 //!
 //! Between nodes a message is an rkyv archive in a frame's head; records lie in its bulk, untouched. Both are checked when received: a peer's
 //! bytes cannot make a node panic or take memory beyond what arrived.
 
 use bytes::Bytes;
 use rkyv::rancor;
-use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_model::{
-    ConsumerId, Incarnation, QueueId, SessionId, Settlement, ShardId, Subscription,
-};
+use warren_model::{Incarnation, SessionId, ShardId};
+pub(crate) use warren_queue::calls::*;
 use warren_transport::Frame;
-
-/// From a session to a queue owner's lane. Everything a session sends to one lane arrives in order.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub(crate) enum ToOwner {
-    Publish(Batch),
-    Shard(ShardBatch),
-    Settle(Settlements),
-    Consumer(ConsumerCall),
-    Ask(Question),
-    /// The session is over.
-    SessionGone(SessionId),
-}
-
-/// Publishes of one session for queues of one lane that are not replicated.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub(crate) struct Batch {
-    pub(crate) session: SessionId,
-    /// Number of the batch within the session; its outcome names it.
-    pub(crate) number: u64,
-    pub(crate) items: Vec<Item>,
-    /// The records.
-    #[rkyv(with = Skip)]
-    pub(crate) block: Bytes,
-}
-
-/// What a session publishes to and settles in queues of one shard.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub(crate) struct ShardBatch {
-    pub(crate) shard: ShardId,
-    pub(crate) session: SessionId,
-    /// Counts the session's batches for this shard, from 1 on, without gaps: so a leader knows what it has, and what it lacks.
-    pub(crate) number: u64,
-    pub(crate) items: Vec<Item>,
-    pub(crate) settled: Vec<Settled>,
-    /// The records.
-    #[rkyv(with = Skip)]
-    pub(crate) block: Bytes,
-}
 
 /// From node to node, of no session.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -81,188 +41,6 @@ pub(crate) struct Usage {
 /// The index of the last entry of a replica's log, if it has any.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LastLog(pub(crate) Option<u64>);
-
-/// One message for one queue.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
-pub(crate) struct Item {
-    pub(crate) queue: QueueId,
-    pub(crate) offset: u32,
-    pub(crate) len: u32,
-}
-
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub(crate) struct Settlements {
-    pub(crate) session: SessionId,
-    pub(crate) items: Vec<Settled>,
-}
-
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
-pub(crate) struct Settled {
-    pub(crate) queue: QueueId,
-    pub(crate) consumer: u32,
-    pub(crate) position: u64,
-    pub(crate) settlement: Settlement,
-}
-
-/// Something about a consumer that needs no answer.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
-pub(crate) struct ConsumerCall {
-    pub(crate) consumer: ConsumerId,
-    pub(crate) queue: QueueId,
-    pub(crate) call: Call,
-}
-
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Call {
-    Credit(u32),
-    Grant(u32),
-    ByLeave(bool),
-    Release,
-}
-
-/// A request that is answered with [`ToSession::Answer`].
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub(crate) struct Question {
-    pub(crate) session: SessionId,
-    pub(crate) id: u64,
-    pub(crate) queue: QueueId,
-    pub(crate) ask: Ask,
-}
-
-#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Ask {
-    Count,
-    Consume {
-        consumer: u32,
-        subscription: Subscription,
-        tag: Vec<u8>,
-    },
-    /// A consumer (or, without subscription, what stands for a channel's gets) that another leader or link has served comes back, with what it holds.
-    Reattach {
-        consumer: u32,
-        subscription: Option<Subscription>,
-        holds: Vec<u64>,
-    },
-    Cancel {
-        consumer: u32,
-    },
-    Get {
-        consumer: u32,
-        no_ack: bool,
-    },
-    Purge,
-    /// The queue's owner checks the conditions and sees to the deletion, also when the session ends meanwhile. Nothing slips in before it is applied.
-    Delete {
-        if_unused: bool,
-        if_empty: bool,
-        /// Who asks for it, and from where, for the audit log.
-        user: String,
-        peer: String,
-    },
-    /// Answered when all that the session sent before is dealt with, and the deletions that it led to are done. Of no queue.
-    Fence,
-}
-
-impl Ask {
-    /// Whether the answer depends on who consumes from the queue and holds its messages.
-    pub(crate) fn depends_on_consumers(&self, auto_delete: bool) -> bool {
-        match self {
-            Ask::Count | Ask::Consume { .. } | Ask::Get { .. } | Ask::Purge => true,
-            Ask::Delete {
-                if_unused,
-                if_empty,
-                ..
-            } => *if_unused || *if_empty,
-            Ask::Cancel { .. } => auto_delete,
-            Ask::Reattach { .. } | Ask::Fence => false,
-        }
-    }
-
-    /// Whether whoever asks is told so when nobody answers in time. Who comes back or ends something waits for as long as the queue is there.
-    pub(crate) fn must_be_answered(&self) -> bool {
-        match self {
-            Ask::Count
-            | Ask::Get { .. }
-            | Ask::Purge
-            | Ask::Consume { .. }
-            | Ask::Delete { .. } => true,
-            Ask::Reattach { .. } | Ask::Cancel { .. } | Ask::Fence => false,
-        }
-    }
-}
-
-/// From a lane to a session.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub(crate) enum ToSession {
-    Deliveries(Deliveries),
-    /// A batch is dealt with; the numbered items were refused.
-    Published {
-        /// Of the batches for this shard; `None`: of those for lanes.
-        shard: Option<ShardId>,
-        number: u64,
-        refused: Vec<u32>,
-    },
-    Answer {
-        id: u64,
-        answer: Answer,
-    },
-    /// A consumer that needs leave has messages.
-    AskLeave {
-        consumer: u32,
-    },
-    GiveBack {
-        consumer: u32,
-        unused: u32,
-    },
-    Cancelled {
-        consumer: u32,
-    },
-}
-
-#[derive(Archive, Serialize, Deserialize, Clone, Default, Debug)]
-pub(crate) struct Deliveries {
-    /// Term in which the shard's leader sends them; 0 from queues that are not replicated.
-    pub(crate) term: u64,
-    pub(crate) items: Vec<DeliveryItem>,
-    /// What the items' block numbers stand for.
-    #[rkyv(with = Skip)]
-    pub(crate) blocks: Vec<Bytes>,
-}
-
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
-pub(crate) struct DeliveryItem {
-    pub(crate) position: u64,
-    pub(crate) consumer: u32,
-    pub(crate) block: u32,
-    pub(crate) offset: u32,
-    pub(crate) len: u32,
-    pub(crate) redelivered: bool,
-}
-
-#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub(crate) enum Answer {
-    Done,
-    Counts {
-        messages: u64,
-        consumers: u32,
-    },
-    Counted(u64),
-    Empty,
-    Got {
-        remaining: u64,
-        deliveries: Deliveries,
-    },
-    Refused {
-        code: u16,
-        text: String,
-    },
-    /// The queue is not with this node (any more): resolve its owner anew.
-    NotHere,
-    /// A consumer is attached again, and does not hold these positions, though it says so.
-    Attached {
-        lost: Vec<u64>,
-    },
-}
 
 /// Everything that one turn of a lane has for one session of another node.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
@@ -415,6 +193,8 @@ fn deliveries_of(event: &mut ToSession) -> Option<&mut Deliveries> {
         | ToSession::Answer { .. }
         | ToSession::AskLeave { .. }
         | ToSession::GiveBack { .. }
+        | ToSession::Activity { .. }
+        | ToSession::TimedOut { .. }
         | ToSession::Cancelled { .. } => None,
     }
 }
@@ -422,7 +202,7 @@ fn deliveries_of(event: &mut ToSession) -> Option<&mut Deliveries> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_model::NodeId;
+    use warren_model::{NodeId, QueueId};
 
     fn session() -> SessionId {
         SessionId {

@@ -34,7 +34,8 @@ pub use frame::*;
 pub use method::*;
 pub use owned::{OwnedTable, OwnedValue, TableBuilder};
 pub use properties::{
-    Properties, PropertyFlags, delivery_mode, property_flags, validate_properties,
+    Properties, PropertyFlags, delivery_mode, priority_and_expiration, property_flags,
+    validate_properties,
 };
 pub use sasl::{parse_amqplain, parse_plain};
 pub use shortstr::ShortStr;

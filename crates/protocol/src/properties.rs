@@ -69,6 +69,35 @@ pub fn delivery_mode(raw: &[u8]) -> Option<u8> {
     if !flags.has_delivery_mode() {
         return None;
     }
+    behind_headers(raw, flags)?.u8("").ok()
+}
+
+/// The priority and the expiration, as far as the list has them and is well-formed up to there.
+#[inline]
+#[must_use]
+pub fn priority_and_expiration(raw: &[u8]) -> (Option<u8>, Option<ShortStr<'_>>) {
+    let flags = property_flags(raw).unwrap_or_default();
+    if !flags.has_priority() && !flags.has_expiration() {
+        return (None, None);
+    }
+    let Some(mut reader) = behind_headers(raw, flags) else {
+        return (None, None);
+    };
+    let [_, priority] = [flags.has_delivery_mode(), flags.has_priority()]
+        .map(|is_there| is_there.then(|| reader.u8("").ok()).flatten());
+    let texts = [
+        flags.has_correlation_id(),
+        flags.has_reply_to(),
+        flags.has_expiration(),
+    ];
+    let [_, _, expiration] =
+        texts.map(|is_there| is_there.then(|| reader.short_str("").ok()).flatten());
+    (priority, expiration)
+}
+
+/// A reader that has skipped the headers and all before them.
+#[inline]
+fn behind_headers(raw: &[u8], flags: PropertyFlags) -> Option<Reader<'_>> {
     let mut reader = Reader::new(raw);
     skip_flag_words(&mut reader).ok()?;
     if flags.has_content_type() {
@@ -80,7 +109,7 @@ pub fn delivery_mode(raw: &[u8]) -> Option<u8> {
     if flags.has_headers() {
         reader.long_str("").ok()?;
     }
-    reader.u8("").ok()
+    Some(reader)
 }
 
 /// Whether a whole property list is well-formed: its fields fit, its table is valid, nothing is left over.

@@ -12,14 +12,24 @@
 //! dropped  4 queue (8)                                        the queue was deleted
 //! gone     5 session (24)                                     the session publishes no more
 //! ended    6 node (8) incarnation (8)                         sessions of this and earlier incarnations publish no more
-//! touched  7 queue (8) position (8)                           messages before this position may have been delivered; all that there will ever be: 2^64 - 1
+//! delivered 7 queue (8) position (8)                          messages before this position may have been delivered; all that there will ever be: 2^64 - 1
+//!
+//! from level 3 on:
+//! time     8 milliseconds (8)                                 when the batches behind it arrived, since the Unix epoch
+//! marked   9 queue (8) position (8) count (4) mark (18)       see `crate::mark`
+//! refused 10 session (24) batch (8) runs (4) run*             items of the next batch that full queues refused, see `crate::refusals`
+//! paused  11 queue (8) paused (1)
+//! active  12 queue (8) session (24) consumer (4)              the single active consumer
 //! ```
 //! Numbers are little endian. A message is written once, however many queues of the shard it goes to, and stays where it is: a queue's index names the
 //! entry, the run's first item and the block.
 //! Invariant: [`Reader`] checks every length, so that a damaged entry is an error and never a panic.
 
+use crate::codec::{Read, put_consumer, put_session, put_u32, put_u64};
+use crate::mark::Mark;
+use crate::refusals::Refused;
 use bytes::Bytes;
-use warren_model::{Incarnation, NodeId, QueueId, SessionId};
+use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 
 /// The only version there is so far.
 const VERSION: u8 = 1;
@@ -29,16 +39,21 @@ const RETURNED: u8 = 3;
 const DROPPED: u8 = 4;
 const GONE: u8 = 5;
 const ENDED: u8 = 6;
-const TOUCHED: u8 = 7;
+const DELIVERED_TO: u8 = 7;
+const TIME: u8 = 8;
+const MARKED: u8 = 9;
+const REFUSED: u8 = 10;
+const PAUSED: u8 = 11;
+const ACTIVE: u8 = 12;
 /// Bytes of a batch's head behind its kind.
 const HEAD: usize = 24 + 8 + 4 * 4;
 const RUN: usize = 12;
 const ITEM: usize = 8;
-const SETTLE: usize = 20;
+const SPAN: usize = 20;
 
-/// Neighbouring messages of one queue that are settled.
+/// Neighbouring messages of one queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Settle {
+pub struct Span {
     /// The queue.
     pub queue: QueueId,
     /// Position of the first one.
@@ -66,7 +81,7 @@ pub enum Op<'a> {
     /// What a session published and settled.
     Batch(Batch<'a>),
     /// The leader settles.
-    Settled(Settle),
+    Settled(Span),
     /// A message was delivered and put back.
     Returned(QueueId, u64),
     /// The queue was deleted.
@@ -76,7 +91,17 @@ pub enum Op<'a> {
     /// Sessions of these incarnations publish no more.
     Ended(NodeId, Incarnation),
     /// Messages before this position may have been delivered.
-    Touched(QueueId, u64),
+    DeliveredTo(QueueId, u64),
+    /// The batches behind this arrived at that time.
+    Time(u64),
+    /// Messages get a mark.
+    Marked(Span, Mark),
+    /// Full queues refused items of a session's next batch.
+    Refused(SessionId, Refused),
+    /// An operator pauses a queue, or lets it go on.
+    Paused(QueueId, bool),
+    /// A queue has another single active consumer.
+    Active(QueueId, ConsumerId),
 }
 
 /// A batch as it lies in its entry.
@@ -110,13 +135,13 @@ impl Batch<'_> {
     }
 
     /// What is settled.
-    pub fn settles(&self) -> impl Iterator<Item = Settle> + '_ {
-        self.settles.chunks_exact(SETTLE).map(settle_of)
+    pub fn settles(&self) -> impl Iterator<Item = Span> + '_ {
+        self.settles.chunks_exact(SPAN).map(span_of)
     }
 }
 
-fn settle_of(bytes: &[u8]) -> Settle {
-    Settle {
+fn span_of(bytes: &[u8]) -> Span {
+    Span {
         queue: QueueId(u64_at(bytes, 0)),
         position: u64_at(bytes, 8),
         count: u32_at(bytes, 16),
@@ -135,6 +160,8 @@ pub struct BadEntry {
 #[derive(Debug, Default)]
 pub struct Builder {
     bytes: Vec<u8>,
+    /// The time that the entry has said last.
+    time_ms: u64,
 }
 
 impl Builder {
@@ -162,7 +189,7 @@ impl Builder {
         session: SessionId,
         number: u64,
         items: impl Iterator<Item = (QueueId, u32, u32)> + Clone,
-        settles: &[Settle],
+        settles: &[Span],
         block: &[u8],
     ) {
         let bytes = self.op(BATCH);
@@ -191,7 +218,7 @@ impl Builder {
             all += 1;
         }
         for settle in settles {
-            put_settle(bytes, settle);
+            put_span(bytes, settle);
         }
         // A batch without items has no use for a block.
         let block = if all == 0 { &[][..] } else { block };
@@ -205,8 +232,8 @@ impl Builder {
     }
 
     /// The leader settles messages.
-    pub fn settled(&mut self, settle: &Settle) {
-        put_settle(self.op(SETTLED), settle);
+    pub fn settled(&mut self, settle: &Span) {
+        put_span(self.op(SETTLED), settle);
     }
 
     /// A message was delivered and put back.
@@ -234,33 +261,54 @@ impl Builder {
     }
 
     /// Messages of a queue before this position may have been delivered.
-    pub fn touched(&mut self, queue: QueueId, position: u64) {
-        let bytes = self.op(TOUCHED);
+    pub fn delivered_to(&mut self, queue: QueueId, position: u64) {
+        let bytes = self.op(DELIVERED_TO);
         put_u64(bytes, queue.0);
         put_u64(bytes, position);
     }
 
+    /// The batches that follow arrive at this time.
+    pub fn time(&mut self, now_ms: u64) {
+        if std::mem::replace(&mut self.time_ms, now_ms) != now_ms {
+            put_u64(self.op(TIME), now_ms);
+        }
+    }
+
+    /// Messages get a mark.
+    pub fn marked(&mut self, span: &Span, mark: &Mark) {
+        let bytes = self.op(MARKED);
+        put_span(bytes, span);
+        mark.encode(bytes);
+    }
+
+    /// Full queues refused items of a session's next batch.
+    pub fn refused(&mut self, session: SessionId, refused: &Refused) {
+        let bytes = self.op(REFUSED);
+        put_session(bytes, session);
+        refused.encode(bytes);
+    }
+
+    /// An operator pauses a queue, or lets it go on.
+    pub fn paused(&mut self, queue: QueueId, paused: bool) {
+        let bytes = self.op(PAUSED);
+        put_u64(bytes, queue.0);
+        bytes.push(u8::from(paused));
+    }
+
+    /// A queue has another single active consumer.
+    pub fn active(&mut self, queue: QueueId, consumer: ConsumerId) {
+        let bytes = self.op(ACTIVE);
+        put_u64(bytes, queue.0);
+        put_consumer(bytes, consumer);
+    }
+
     /// The entry; the builder is empty afterwards.
     pub fn take(&mut self) -> Bytes {
-        std::mem::take(&mut self.bytes).into()
+        std::mem::take(self).bytes.into()
     }
 }
 
-fn put_u64(bytes: &mut Vec<u8>, n: u64) {
-    bytes.extend_from_slice(&n.to_le_bytes());
-}
-
-fn put_u32(bytes: &mut Vec<u8>, n: u32) {
-    bytes.extend_from_slice(&n.to_le_bytes());
-}
-
-fn put_session(bytes: &mut Vec<u8>, session: SessionId) {
-    put_u64(bytes, session.node.0);
-    put_u64(bytes, session.incarnation.0);
-    put_u64(bytes, session.number);
-}
-
-fn put_settle(bytes: &mut Vec<u8>, settle: &Settle) {
+fn put_span(bytes: &mut Vec<u8>, settle: &Span) {
     put_u64(bytes, settle.queue.0);
     put_u64(bytes, settle.position);
     put_u32(bytes, settle.count);
@@ -334,7 +382,7 @@ impl<'a> Reader<'a> {
                 }
                 let items_at = u32::try_from(self.at).map_err(|_| bad)?;
                 let items = self.table(items, ITEM)?;
-                let settles = self.table(settles, SETTLE)?;
+                let settles = self.table(settles, SPAN)?;
                 let block_at = u32::try_from(self.at).map_err(|_| bad)?;
                 self.take(block as usize)?;
                 let inside = |item: &[u8]| {
@@ -352,7 +400,7 @@ impl<'a> Reader<'a> {
                     block_at,
                 })
             }
-            [SETTLED] => Op::Settled(settle_of(self.take(SETTLE)?)),
+            [SETTLED] => Op::Settled(span_of(self.take(SPAN)?)),
             [RETURNED] => {
                 let op = self.take(16)?;
                 Op::Returned(QueueId(u64_at(op, 0)), u64_at(op, 8))
@@ -363,12 +411,24 @@ impl<'a> Reader<'a> {
                 let op = self.take(16)?;
                 Op::Ended(NodeId(u64_at(op, 0)), Incarnation(u64_at(op, 8)))
             }
-            [TOUCHED] => {
+            [DELIVERED_TO] => {
                 let op = self.take(16)?;
-                Op::Touched(QueueId(u64_at(op, 0)), u64_at(op, 8))
+                Op::DeliveredTo(QueueId(u64_at(op, 0)), u64_at(op, 8))
             }
+            [TIME] => Op::Time(self.read(Read::u64)?),
+            [MARKED] => Op::Marked(span_of(self.take(SPAN)?), self.read(Mark::decode)?),
+            [REFUSED] => Op::Refused(self.read(Read::session)?, self.read(Refused::decode)?),
+            [PAUSED] => Op::Paused(QueueId(self.read(Read::u64)?), self.read(Read::flag)?),
+            [ACTIVE] => Op::Active(QueueId(self.read(Read::u64)?), self.read(Read::consumer)?),
             _ => return Err(bad),
         })
+    }
+
+    fn read<T>(&mut self, part: impl FnOnce(&mut Read<'a>) -> Option<T>) -> Result<T, BadEntry> {
+        let mut read = Read(&self.entry[self.at..]);
+        let part = part(&mut read).ok_or(BadEntry { at: self.at })?;
+        self.at = self.entry.len() - read.0.len();
+        Ok(part)
     }
 }
 
@@ -417,14 +477,14 @@ mod tests {
             session(1),
             5,
             [(a, 0, 3), (a, 3, 2), (c, 0, 3)].into_iter(),
-            &[Settle {
+            &[Span {
                 queue: c,
                 position: 11,
                 count: 4,
             }],
             b"helloworld",
         );
-        b.settled(&Settle {
+        b.settled(&Span {
             queue: a,
             position: 1,
             count: 2,
@@ -433,7 +493,7 @@ mod tests {
         b.dropped(c);
         b.gone(session(4));
         b.ended(NodeId(8), Incarnation(6));
-        b.touched(a, u64::MAX);
+        b.delivered_to(a, u64::MAX);
         b.take()
     }
 
@@ -459,7 +519,7 @@ mod tests {
         assert_eq!(
             ops[1..],
             [
-                Op::Settled(Settle {
+                Op::Settled(Span {
                     queue: QueueId(7),
                     position: 1,
                     count: 2
@@ -468,7 +528,7 @@ mod tests {
                 Op::Dropped(QueueId(9)),
                 Op::Gone(session(4)),
                 Op::Ended(NodeId(8), Incarnation(6)),
-                Op::Touched(QueueId(7), u64::MAX),
+                Op::DeliveredTo(QueueId(7), u64::MAX),
             ]
         );
         assert_eq!(Reader::new(&[]).count(), 0);

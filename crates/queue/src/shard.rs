@@ -1,25 +1,40 @@
 //! A shard's replicated state: its queues' indexes, and up to which batch each session has published.
 //!
-//! Flow: every replica calls [`Shard::apply`] with each committed entry, in order; what the entry led to goes to [`Effects`], of which only the leader
+//! Flow: every replica calls [`Shard::apply`] with each committed entry, in order; what the entry led to comes back as [`Effect`]s, of which only the leader
 //! makes use. Equal entries make equal states on all replicas, except for where a message lies ([`crate::index::Location`]), which is each one's own matter.
 //! Invariant: a batch is applied once, however often it is in the log: its number follows the session's last one, or it is passed over.
 
-use crate::entry::{BadEntry, Op, Reader, Run, Settle, record_at};
-use crate::index::{Index, Location};
+use crate::entry::{BadEntry, Op, Reader, Run, Span, record_at};
+use crate::index::{Index, Location, Traits};
+use crate::mark::Mark;
+use crate::refusals::Refusals;
 use std::collections::BTreeMap;
+use warren_model::head::Head;
 use warren_model::planted;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId};
 
 /// What comes of an entry.
-pub trait Effects {
-    /// Messages of a run have arrived at a queue, the first one at `position`; its index has them.
-    fn arrived(&mut self, run: &Run, position: u64, index: &Index);
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// Messages of a run have arrived at a queue.
+    Arrived {
+        /// Where they lie in the entry.
+        run: Run,
+        /// The first one's position.
+        position: u64,
+        /// When; 0 before level 3.
+        at_ms: u64,
+    },
     /// Messages are settled.
-    fn settled(&mut self, settle: &Settle);
-    /// A session's batch is applied.
-    fn applied(&mut self, session: SessionId, number: u64);
+    Settled(Span),
+    /// Messages have got a mark.
+    Marked(Span, Mark),
+    /// A session's batch of this number is applied.
+    Applied(SessionId, u64),
+    /// A session's batches are not counted any more.
+    Gone(SessionId),
     /// Messages of a queue before this position may have been delivered.
-    fn touched(&mut self, queue: QueueId, position: u64);
+    DeliveredTo(QueueId, u64),
 }
 
 /// The state.
@@ -27,6 +42,7 @@ pub trait Effects {
 pub struct Shard {
     queues: BTreeMap<QueueId, Index>,
     sessions: BTreeMap<SessionId, u64>,
+    refusals: Refusals,
     applied: u64,
     /// Queues that are gone since [`Shard::take_dropped`].
     dropped: Vec<QueueId>,
@@ -35,15 +51,17 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// A state that was kept: queues, sessions' last batches, and the entry applied last.
+    /// A state that was kept: queues, sessions' last batches and refusals, and the entry applied last.
     pub fn restore(
         queues: impl IntoIterator<Item = (QueueId, Index)>,
         sessions: impl IntoIterator<Item = (SessionId, u64)>,
+        refusals: Refusals,
         applied: u64,
     ) -> Self {
         Self {
             queues: queues.into_iter().collect(),
             sessions: sessions.into_iter().collect(),
+            refusals,
             applied,
             dropped: Vec::new(),
             settled_bytes: 0,
@@ -80,6 +98,11 @@ impl Shard {
         self.sessions.iter().map(|(id, number)| (*id, *number))
     }
 
+    /// The publishes that full queues have refused.
+    pub fn refusals(&self) -> &Refusals {
+        &self.refusals
+    }
+
     /// Oldest entry of the log that a message lies in.
     pub fn oldest_entry(&self) -> Option<u64> {
         self.queues.values().filter_map(Index::oldest_entry).min()
@@ -100,9 +123,10 @@ impl Shard {
         &mut self,
         index: u64,
         entry: &[u8],
-        effects: &mut impl Effects,
+        effects: &mut impl FnMut(Effect),
     ) -> Result<(), BadEntry> {
         self.applied = index;
+        let mut at_ms = 0;
         for op in Reader::new(entry) {
             match op? {
                 Op::Batch(batch) => {
@@ -113,12 +137,17 @@ impl Shard {
                     }
                     *last = batch.number;
                     for run in batch.runs() {
-                        self.arrive(index, entry, &run, effects);
+                        let position = self.arrive(index, entry, &run, at_ms);
+                        effects(Effect::Arrived {
+                            run,
+                            position,
+                            at_ms,
+                        });
                     }
                     for settle in batch.settles() {
                         self.settle(&settle, effects);
                     }
-                    effects.applied(batch.session, batch.number);
+                    effects(Effect::Applied(batch.session, batch.number));
                 }
                 Op::Settled(settle) => self.settle(&settle, effects),
                 Op::Returned(queue, position) => {
@@ -132,23 +161,47 @@ impl Shard {
                     }
                 }
                 Op::Gone(session) => {
+                    effects(Effect::Gone(session));
                     self.sessions.remove(&session);
+                    self.refusals.forget(session);
                 }
                 Op::Ended(node, incarnation) => self.end(node, incarnation),
-                Op::Touched(queue, position) => {
-                    self.queues.entry(queue).or_default().touch(position);
-                    effects.touched(queue, position);
+                Op::DeliveredTo(queue, position) => {
+                    self.queues
+                        .entry(queue)
+                        .or_default()
+                        .set_delivered_to(position);
+                    effects(Effect::DeliveredTo(queue, position));
+                }
+                Op::Time(time) => at_ms = time,
+                Op::Marked(span, mark) => {
+                    if let Some(index) = self.queues.get_mut(&span.queue) {
+                        index.mark(span.position, span.count, mark);
+                        effects(Effect::Marked(span, mark));
+                    }
+                }
+                Op::Refused(session, refused) => {
+                    if refused.batch == self.last_batch(session) + 1 {
+                        self.refusals.note(session, refused);
+                    }
+                }
+                Op::Paused(queue, paused) => {
+                    self.queues.entry(queue).or_default().set_paused(paused)
+                }
+                Op::Active(queue, consumer) => {
+                    self.queues.entry(queue).or_default().set_active(consumer)
                 }
             }
         }
         Ok(())
     }
 
-    fn arrive(&mut self, index: u64, entry: &[u8], run: &Run, effects: &mut impl Effects) {
-        let bytes = (0..run.count)
+    /// Returns the position of the run's first message.
+    fn arrive(&mut self, index: u64, entry: &[u8], run: &Run, at_ms: u64) -> u64 {
+        let records = (0..run.count)
             .filter_map(|n| record_at(entry, run.items_at, run.block_at, n))
-            .map(|(_, len)| u64::from(len))
-            .sum();
+            .map(|(start, len)| &entry[start as usize..][..len as usize]);
+        let bytes = records.clone().map(|record| record.len() as u64).sum();
         let location = Location::Entry {
             index,
             items_at: run.items_at,
@@ -156,15 +209,29 @@ impl Shard {
         };
         let queue = self.queues.entry(run.queue).or_default();
         let position = queue.arrive(run.count, bytes, location);
-        effects.arrived(run, position, queue);
+        if at_ms == 0 {
+            return position;
+        }
+        let (mut traits, mut expiring) = (Traits::at(at_ms), false);
+        for (n, head) in (0..).zip(records.map(Head::of)) {
+            traits.body_bytes += u64::from(head.body_bytes);
+            traits.note_priority(n, head.priority);
+            expiring |= head.ttl_ms.is_some();
+            if head.delay_ms > 0 {
+                let mark = Mark::default().delayed(at_ms, head.delay_ms);
+                queue.mark(position + u64::from(n), 1, mark);
+            }
+        }
+        queue.describe_arrival(traits, expiring);
+        position
     }
 
-    fn settle(&mut self, settle: &Settle, effects: &mut impl Effects) {
+    fn settle(&mut self, settle: &Span, effects: &mut impl FnMut(Effect)) {
         if let Some(index) = self.queues.get_mut(&settle.queue) {
             let before = index.bytes();
             index.settle(settle.position, settle.count);
             self.settled_bytes += before - index.bytes();
-            effects.settled(settle);
+            effects(Effect::Settled(*settle));
         }
     }
 
@@ -182,6 +249,7 @@ impl Shard {
         let ended: Vec<SessionId> = self.sessions.range(first..=last).map(|(s, _)| *s).collect();
         for session in ended {
             self.sessions.remove(&session);
+            self.refusals.forget(session);
         }
     }
 }
@@ -194,19 +262,22 @@ mod tests {
     #[derive(Default)]
     struct Seen(Vec<String>);
 
-    impl Effects for Seen {
-        fn arrived(&mut self, run: &Run, position: u64, _: &Index) {
-            self.0
-                .push(format!("{} x{} at {position}", run.queue.0, run.count));
-        }
-        fn settled(&mut self, settle: &Settle) {
-            self.0.push(format!("settled {}", settle.position));
-        }
-        fn applied(&mut self, session: SessionId, number: u64) {
-            self.0.push(format!("{} applied {number}", session.number));
-        }
-        fn touched(&mut self, queue: QueueId, position: u64) {
-            self.0.push(format!("{} touched to {position}", queue.0));
+    impl Seen {
+        fn notes(&mut self) -> impl FnMut(Effect) {
+            |effect| {
+                self.0.push(match effect {
+                    Effect::Arrived { run, position, .. } => {
+                        format!("{} x{} at {position}", run.queue.0, run.count)
+                    }
+                    Effect::Applied(session, number) => {
+                        format!("{} applied {number}", session.number)
+                    }
+                    Effect::Gone(_)
+                    | Effect::Settled(_)
+                    | Effect::Marked(..)
+                    | Effect::DeliveredTo(..) => format!("{effect:?}"),
+                });
+            }
         }
     }
 
@@ -234,7 +305,9 @@ mod tests {
     fn a_batch_counts_once_and_only_in_its_turn() {
         let (mut shard, mut seen) = (Shard::default(), Seen::default());
         for (index, batch) in [(1, 1), (2, 1), (3, 3), (4, 2), (5, 3)] {
-            shard.apply(index, &publish(7, batch), &mut seen).unwrap();
+            shard
+                .apply(index, &publish(7, batch), &mut seen.notes())
+                .unwrap();
         }
         assert_eq!(
             seen.0,
@@ -254,13 +327,13 @@ mod tests {
         );
         assert_eq!((shard.last_batch(session(7)), shard.applied()), (3, 5));
         let mut builder = Builder::default();
-        builder.settled(&Settle {
+        builder.settled(&Span {
             queue: QueueId(1),
             position: 1,
             count: 6,
         });
         assert_eq!(shard.take_settled_bytes(), 0);
-        shard.apply(6, &builder.take(), &mut seen).unwrap();
+        shard.apply(6, &builder.take(), &mut seen.notes()).unwrap();
         assert_eq!(shard.take_settled_bytes(), 15);
         assert_eq!(shard.take_settled_bytes(), 0);
     }
@@ -268,20 +341,20 @@ mod tests {
     #[test]
     fn ended_incarnations_and_dropped_queues_leave_nothing() {
         let (mut shard, mut seen) = (Shard::default(), Seen::default());
-        shard.apply(1, &publish(7, 1), &mut seen).unwrap();
-        shard.apply(2, &publish(8, 1), &mut seen).unwrap();
+        shard.apply(1, &publish(7, 1), &mut seen.notes()).unwrap();
+        shard.apply(2, &publish(8, 1), &mut seen.notes()).unwrap();
         let mut builder = Builder::default();
         builder.gone(session(7));
         builder.dropped(QueueId(1));
-        shard.apply(3, &builder.take(), &mut seen).unwrap();
+        shard.apply(3, &builder.take(), &mut seen.notes()).unwrap();
         assert_eq!(shard.sessions().count(), 1);
         assert_eq!(
             (shard.queues().count(), shard.take_dropped()),
             (0, vec![QueueId(1)])
         );
         builder.ended(NodeId(1), Incarnation(1));
-        shard.apply(4, &builder.take(), &mut seen).unwrap();
+        shard.apply(4, &builder.take(), &mut seen.notes()).unwrap();
         assert_eq!(shard.sessions().count(), 0);
-        assert!(shard.apply(5, &[9], &mut seen).is_err());
+        assert!(shard.apply(5, &[9], &mut seen.notes()).is_err());
     }
 }

@@ -76,6 +76,8 @@ pub enum Event {
     },
     /// Limits changed: nodes have to know of each other's connections what they did not have to before.
     LimitsChanged,
+    /// Policies or the cluster's level changed: queues may have other rules.
+    RulesChanged,
     /// A shard was given to a node.
     ShardMoved {
         /// The shard.

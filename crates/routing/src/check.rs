@@ -139,6 +139,10 @@ impl Table {
             arguments,
         } = declare;
         let number = self.vhost(vhost)?;
+        // Nodes of older releases refuse it, and all have to agree.
+        if kind == crate::DELAYED && self.level() < warren_model::Level::QUEUE_RULES {
+            return Err(unknown_type(kind));
+        }
         check_exchange_declared(declare)?;
         let Some(slot) = self.find_exchange(number, name.as_bytes()) else {
             if name.starts_with(RESERVED) {
@@ -203,7 +207,7 @@ impl Table {
         check_queue_declared(declare)?;
         let Some(slot) = self.find_queue(number, name.as_bytes()) else {
             self.check_queue_limit(number, name)?;
-            queue_arguments::check(declare)?;
+            queue_arguments::check(declare, self.level())?;
             return Ok(Check::New);
         };
         let known = &self.queues[slot];
@@ -214,7 +218,7 @@ impl Table {
         same_field("durable", &described, *durable, known.durable)?;
         same_field("auto_delete", &described, *auto_delete, known.auto_delete)?;
         same_arguments(
-            queue_arguments::compared(&known.arguments),
+            &queue_arguments::compared(&known.arguments, self.level()),
             &described,
             arguments,
             &known.arguments,

@@ -39,6 +39,7 @@ mod queue_arguments;
 mod record;
 mod restore;
 mod route;
+mod rules;
 mod slab;
 mod table;
 mod text;
@@ -53,6 +54,7 @@ pub use check::{
     check_queue_declared, exchange_record, queue_record,
 };
 pub use describe::{RecordDescription, describe_record};
+pub use exchange::delayed::{DELAYED, DELAYED_TYPE};
 pub use exchange::is_predeclared;
 pub use explain::{BindingExplanation, Explanation, Step, Via};
 pub use import::Effect;
@@ -63,6 +65,7 @@ pub use policy::Effective;
 pub use queue_arguments::{check_consumer, queue_types};
 pub use record::BadTable;
 pub use route::{Publish, Route, RouteError, Target};
+pub use rules::{RuleSource, is_rule_argument, is_rule_key};
 pub use table::Table;
 pub use view::{BindingView, ExchangeView, QueueView, properties_key};
 pub use walk::{BindingCopy, Walk, Wanted};

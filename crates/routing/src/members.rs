@@ -406,6 +406,7 @@ impl Table {
         if level <= self.level() {
             return;
         }
+        applied.events.push(Event::RulesChanged);
         let value = record::level_value(level);
         match self.level.replace(level) {
             None => self.put(applied, record::level_key(), value),

@@ -5,11 +5,11 @@
 //! what the operator says. A policy with a key that a queue's type lacks does not match the queue.
 //! What is derived from policies is kept as they change, so that routing does not ask for them: an exchange's alternate exchange, and how many replicas a
 //! quorum queue asks for. A new key that acts on routing or placement is kept alike in [`Table::policies_changed`]; one that acts on a queue's contents is
-//! asked for with [`Table::policy_of_queue`].
+//! part of its [`Table::rules`].
 //! Cost: while any policy of a virtual host has such a key, a change of its policies takes a look at each of its exchanges or queues; a declare looks at the
 //! virtual host's policies.
 
-use crate::apply::Applied;
+use crate::apply::{Applied, Event};
 use crate::exchange::Exchange;
 use crate::pattern::Pattern;
 use crate::queue::Queue;
@@ -22,7 +22,8 @@ use warren_model::{Level, Refusal};
 use warren_protocol::{Table as FieldTable, TableBuilder, Value};
 
 /// Keys of which the lower one applies.
-const BOUNDS: [&[u8]; 8] = [
+const BOUNDS: [&[u8]; 9] = [
+    b"consumer-timeout",
     b"message-ttl",
     b"expires",
     b"max-length",
@@ -303,6 +304,7 @@ impl Table {
             }
             None => self.put(applied, key, value),
         }
+        applied.events.push(Event::RulesChanged);
         self.policies_changed(vhost, before.map(|known| known.policy).as_ref());
         Ok(())
     }
@@ -319,6 +321,7 @@ impl Table {
         if let Some(known) = by_name.remove(name) {
             let key = record::policy_key(vhost, operator, name);
             self.erase(applied, key, &record::policy_value(&known.policy));
+            applied.events.push(Event::RulesChanged);
             self.policies_changed(number, Some(&known.policy));
         }
         Ok(())

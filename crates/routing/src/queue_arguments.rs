@@ -6,8 +6,8 @@
 
 use crate::arguments::{as_text, parse};
 use crate::text;
-use warren_model::Refusal;
 use warren_model::command::DeclareQueue;
+use warren_model::{Level, Refusal};
 use warren_protocol::{Table, Value};
 
 /// The argument that chooses the queue's type.
@@ -83,6 +83,26 @@ const TYPES: [QueueType; 2] = [
     },
 ];
 
+/// Arguments that every type knows from level 3 on. Before, nodes of older releases take or refuse
+/// them as the types above say, and all have to agree.
+const OF_ALL_TYPES: [&str; 6] = [
+    "x-consumer-timeout",
+    "x-delayed-retry-type",
+    "x-delayed-retry-min",
+    "x-delayed-retry-max",
+    "x-delayed-retry-multiplier",
+    "x-expiry",
+];
+
+impl QueueType {
+    fn known(&self, level: Level) -> impl Iterator<Item = &'static str> {
+        let later = OF_ALL_TYPES
+            .iter()
+            .filter(move |_| level >= Level::QUEUE_RULES);
+        self.arguments.iter().chain(later).copied()
+    }
+}
+
 /// Arguments that only streams know.
 const STREAM_ONLY: [&str; 4] = [
     "x-max-age",
@@ -123,8 +143,8 @@ pub(crate) fn group_size(arguments: &[u8]) -> Option<u32> {
 }
 
 /// The arguments that two declares of a queue must agree on.
-pub(crate) fn compared(arguments: &[u8]) -> &'static [&'static str] {
-    type_of(arguments).arguments
+pub(crate) fn compared(arguments: &[u8], level: Level) -> Vec<&'static str> {
+    type_of(arguments).known(level).collect()
 }
 
 /// Whether naming this type is the same as naming none.
@@ -145,7 +165,7 @@ pub(crate) fn check_server_named(arguments: &[u8]) -> Result<(), Refusal> {
 }
 
 /// Checks the arguments of a queue that is to be created.
-pub(crate) fn check(declare: &DeclareQueue) -> Result<(), Refusal> {
+pub(crate) fn check(declare: &DeclareQueue, level: Level) -> Result<(), Refusal> {
     let table = parse(&declare.arguments)?;
     let queue = text::queue(&declare.vhost, &declare.name);
     let invalid = |argument: &str, reason: &str| {
@@ -164,13 +184,13 @@ pub(crate) fn check(declare: &DeclareQueue) -> Result<(), Refusal> {
         None => &TYPES[0],
         Some(value) => named_type(&value).map_err(|reason| invalid(TYPE, &reason))?,
     };
-    for argument in kind.arguments {
+    for argument in kind.known(level) {
         if let Some(value) = table.get(argument) {
             check_value(argument, &value, table).map_err(|reason| invalid(argument, &reason))?;
         }
     }
     let foreign = |key: &[u8]| {
-        !kind.arguments.iter().any(|known| known.as_bytes() == key) && is_known_somewhere(key)
+        !kind.known(level).any(|known| known.as_bytes() == key) && is_known_somewhere(key)
     };
     if let Some((key, _)) = table.iter().find(|(key, _)| foreign(key.as_bytes())) {
         let key = String::from_utf8_lossy(key.as_bytes());
@@ -218,7 +238,17 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
             0 => Err("{value_zero,0}".to_owned()),
             time => milliseconds(time),
         },
-        "x-message-ttl" => milliseconds(integer(value)?),
+        "x-message-ttl" | "x-delayed-retry-min" | "x-delayed-retry-max" => {
+            milliseconds(integer(value)?)
+        }
+        "x-expiry" => one_of(value, &["head", "exact"], "invalid_expiry"),
+        "x-delayed-retry-type" => one_of(
+            value,
+            &["disabled", "all", "failed", "returned"],
+            "invalid_delayed_retry_type",
+        ),
+        "x-delayed-retry-multiplier" => (crate::rules::multiplier_thousandths(value).map(drop))
+            .ok_or_else(|| "\"expected a number from 1 to 1000\"".to_owned()),
         "x-max-length"
         | "x-max-length-bytes"
         | "x-max-in-memory-length"
@@ -310,6 +340,9 @@ pub fn check_consumer(vhost: &str, queue: &str, arguments: &[u8]) -> Result<(), 
         && integer(&value).is_err()
     {
         return Err(invalid("x-priority", &expected("integer", &value)));
+    }
+    if let Some(value) = table.get("x-consumer-timeout") {
+        not_negative(&value).map_err(|reason| invalid("x-consumer-timeout", &reason))?;
     }
     if let Some(value) = table.get("x-cancel-on-ha-failover")
         && !matches!(value, Value::Bool(_))

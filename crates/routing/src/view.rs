@@ -241,6 +241,16 @@ impl Table {
         self.find_queue_id(id).map(|slot| self.queue_view(slot))
     }
 
+    /// The queues whose contents live in a place. Looks at every queue.
+    pub fn queues_at(&self, place: Place) -> impl Iterator<Item = QueueId> {
+        let vhosts = self.vhost_numbers.values();
+        let slots = vhosts.flat_map(|vhost| self.vhosts[*vhost].queues.values());
+        let queues = slots.map(|slot| &self.queues[*slot]);
+        queues
+            .filter(move |queue| queue.place == place)
+            .map(|queue| queue.id)
+    }
+
     /// The exclusive queues of a session, in the order in which they were declared.
     pub fn exclusive_queues(&self, session: SessionId) -> impl Iterator<Item = QueueView<'_>> {
         let ids = self.session_queues.get(&session);

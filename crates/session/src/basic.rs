@@ -6,7 +6,7 @@ use crate::consumers::ConsumerEntry;
 use crate::reply_to::{REPLY_TO, is_address};
 use crate::requests::{Class, Waiting};
 use crate::{Fault, Flow, Host, Request};
-use warren_model::{Refusal, Settlement, Subscription};
+use warren_model::{Refusal, Settlement, Subscription, Terms};
 use warren_protocol as wire;
 use warren_protocol::{Method, NOT_ALLOWED, NOT_IMPLEMENTED, ShortStr};
 
@@ -95,6 +95,7 @@ impl Channel {
             consumer,
             queue,
             subscription,
+            terms: terms_of(m),
             tag,
         };
         self.ask(
@@ -264,6 +265,17 @@ impl Channel {
 
 pub(crate) fn unknown_tag(tag: u64) -> Fault {
     Refusal::precondition_failed(format!("unknown delivery tag {tag}")).into()
+}
+
+/// The terms in arguments that the host has checked.
+fn terms_of(consume: &wire::BasicConsume<'_>) -> Terms {
+    let number = |name| consume.arguments.get(name)?.as_integer();
+    let priority = number("x-priority").unwrap_or(0);
+    Terms {
+        priority: priority.clamp(i32::MIN.into(), i32::MAX.into()) as i32,
+        timeout_ms: number("x-consumer-timeout").and_then(|ms| u64::try_from(ms).ok()),
+        no_ack: consume.no_ack,
+    }
 }
 
 /// A short string from bytes that came from one.

@@ -150,12 +150,20 @@ impl Channel {
                 self.count(core, |counts| counts.ack += acked);
                 Ok(flow)
             }
-            Method::BasicNack(m) => {
-                self.settle(core, m.delivery_tag, m.multiple, refuse(m.requeue), host)
-            }
-            Method::BasicReject(m) => {
-                self.settle(core, m.delivery_tag, false, refuse(m.requeue), host)
-            }
+            Method::BasicNack(m) => self.settle(
+                core,
+                m.delivery_tag,
+                m.multiple,
+                refuse(m.requeue, Settlement::Requeue),
+                host,
+            ),
+            Method::BasicReject(m) => self.settle(
+                core,
+                m.delivery_tag,
+                false,
+                refuse(m.requeue, Settlement::Fail),
+                host,
+            ),
             Method::BasicQos(m) => self.qos(core, &m, host),
             Method::BasicConsume(m) => self.consume(core, &m, host),
             Method::BasicCancel(m) => self.cancel(core, &m, host),
@@ -389,12 +397,9 @@ impl Channel {
     }
 }
 
-fn refuse(requeue: bool) -> Settlement {
-    if requeue {
-        Settlement::Requeue
-    } else {
-        Settlement::Discard
-    }
+/// As in RabbitMQ 4.3, a message goes `back` as failed by basic.reject, and not by basic.nack.
+fn refuse(requeue: bool, back: Settlement) -> Settlement {
+    if requeue { back } else { Settlement::Discard }
 }
 
 pub(crate) fn unexpected(text: &str) -> Fault {

@@ -312,8 +312,38 @@ impl Session {
     /// A queue's leader says what a consumer does not hold of what it said it does: while its link was cut, others were given it. The client may settle it, to no
     /// effect.
     pub fn lost(&mut self, consumer: u32, positions: &[u64]) {
+        let mut positions = positions.to_vec();
+        positions.sort_unstable();
         for channel in self.channels.iter_mut() {
-            channel.unacked.lose(consumer, positions);
+            channel.unacked.lose(consumer, &positions);
+        }
+    }
+
+    /// A consumer has held messages for too long, and its queue has cancelled it. A client that
+    /// cannot be told so, or that got them one by one, loses its channel instead.
+    pub fn timed_out(&mut self, consumer: u32, timeout_ms: u64, host: &mut impl Host) {
+        let Some(entry) = self.core.consumers.get(&consumer) else {
+            return;
+        };
+        if self.core.consumer_cancel_notify && !entry.getter {
+            return self.cancelled(consumer, host);
+        }
+        let number = entry.channel;
+        if let Some(channel) = self
+            .channels
+            .get_mut(number)
+            .filter(|c| c.state == State::Open)
+        {
+            let text = format!(
+                "PRECONDITION_FAILED - delivery acknowledgement on channel {number} timed out. Timeout value used: {timeout_ms} ms. This timeout value can be configured, see consumers doc guide to learn more"
+            );
+            channel.fail(
+                &mut self.core,
+                warren_protocol::PRECONDITION_FAILED,
+                &text,
+                (0, 0),
+                host,
+            );
         }
     }
 

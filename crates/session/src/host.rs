@@ -1,7 +1,9 @@
 //! What a session needs from the node that hosts it.
 
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue};
-use warren_model::{Command, Outcome, QueueRef, Refusal, SessionId, Settlement, Subscription};
+use warren_model::{
+    Command, Outcome, QueueRef, Refusal, SessionId, Settlement, Subscription, Terms,
+};
 
 /// A publish, borrowed from the read buffer.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +64,8 @@ pub enum Request {
         queue: QueueRef,
         /// How it is served.
         subscription: Subscription,
+        /// What its arguments say.
+        terms: Terms,
         /// Its tag, to show to people.
         tag: Vec<u8>,
     },

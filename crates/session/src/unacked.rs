@@ -45,7 +45,7 @@ impl UnackedTags {
         self.len() == 0
     }
 
-    /// A consumer does not hold these positions any more: its deliveries of them can be settled, to no effect.
+    /// A consumer does not hold these positions, which ascend, any more: its deliveries of them can be settled, to no effect.
     pub(crate) fn lose(&mut self, consumer: u32, positions: &[u64]) {
         let aside = self.aside.iter_mut().map(|(unacked, _)| unacked);
         let of_it = self
@@ -53,7 +53,7 @@ impl UnackedTags {
             .iter_mut()
             .chain(aside)
             .filter(|u| u.consumer == consumer);
-        for unacked in of_it.filter(|u| positions.contains(&u.position)) {
+        for unacked in of_it.filter(|u| positions.binary_search(&u.position).is_ok()) {
             unacked.position = NOT_HELD;
         }
     }

@@ -562,6 +562,7 @@ fn node_config(file: &File, files: Files, tls: Tls) -> Config {
         seed: None,
         free_disk: Some(free_disk(file.node.data_dir.clone())),
         settings: Settings {
+            wall_clock_ms: Settings::default().wall_clock_ms,
             limits: Limits {
                 channel_max: limits.channel_max,
                 frame_max: limits.frame_max,

@@ -6,6 +6,7 @@ use super::{ATTACHMENT_SHIFT, Attachment, Client, Then};
 use crate::audit::{self, Who};
 use crate::churn::Churned;
 use crate::connection::Inbox;
+use crate::lanes::COMMAND_DEADLINE;
 use crate::limits::ConnectionBounds;
 use crate::logins::Begun;
 use crate::node::UnderWay;
@@ -13,10 +14,9 @@ use crate::permissions::{Access, may_impersonate};
 use crate::publisher::Target;
 use crate::replies::{self, Recipient, ReplyAddress};
 use crate::wire::{Ask, Call, Settled};
-use crate::worker::COMMAND_DEADLINE;
 use tokio::time::Instant;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Place, UserLimit};
-use warren_model::{Command, QueueRef, Refusal, SessionId, Settlement, Subscription};
+use warren_model::{Command, QueueRef, Refusal, SessionId, Settlement, Subscription, Terms};
 use warren_placement::shard_of;
 use warren_routing::{binding_record, check_not_default, exchange_record, queue_record};
 use warren_session::{Check, Host, Publish, Published, Reply, Request};
@@ -307,6 +307,7 @@ impl Host for Client {
                 consumer,
                 queue,
                 mut subscription,
+                terms,
                 tag,
             } => {
                 let settles_itself = subscription.no_ack && matches!(queue.place, Place::Shard(_));
@@ -315,6 +316,8 @@ impl Host for Client {
                     queue,
                     address: None,
                     subscription,
+                    terms,
+                    single_active: None,
                     tag: tag.clone(),
                     count: 0,
                     consumes: true,
@@ -364,6 +367,8 @@ impl Host for Client {
                     queue,
                     address: None,
                     subscription,
+                    terms: Terms::default(),
+                    single_active: None,
                     tag: Vec::new(),
                     count: 0,
                     consumes: false,
@@ -371,7 +376,8 @@ impl Host for Client {
                     settles_itself: false,
                 });
                 let takes = no_ack && matches!(queue.place, Place::Shard(_));
-                let no_ack = no_ack && !takes;
+                // Leaders of older releases would not look after a message that it holds.
+                let no_ack = no_ack && (!takes || self.knows_rules());
                 let then = if takes { Then::Take } else { Then::Reply };
                 self.ask(channel, id, queue, Ask::Get { consumer, no_ack }, then);
             }
@@ -397,7 +403,10 @@ impl Host for Client {
     }
 
     #[inline]
-    fn settle(&mut self, consumer: u32, position: u64, settlement: Settlement) {
+    fn settle(&mut self, consumer: u32, position: u64, mut settlement: Settlement) {
+        if settlement == Settlement::Fail && !self.knows_rules() {
+            settlement = Settlement::Requeue;
+        }
         let Some(attachment) = self.attachments.get(&consumer) else {
             return;
         };

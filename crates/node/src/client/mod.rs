@@ -34,7 +34,9 @@ use tokio::time::Instant;
 use transactions::Transactions;
 use warren_model::command::Place;
 use warren_model::message::Message;
-use warren_model::{ConsumerId, NodeId, QueueRef, SessionId, Settlement, ShardId, Subscription};
+use warren_model::{
+    ConsumerId, NodeId, QueueRef, SessionId, Settlement, ShardId, Subscription, Terms,
+};
 use warren_session::{Delivered, Host as _, Phase, Session};
 
 /// Between tries to find a queue's owner after it was lost or has moved.
@@ -61,6 +63,9 @@ struct Attachment {
     /// Where it is attached now; `None` while the owner is lost.
     address: Option<Address>,
     subscription: Subscription,
+    terms: Terms,
+    /// Whether it is the active one, if its queue has a single active consumer.
+    single_active: Option<bool>,
     tag: Vec<u8>,
     /// Counts attachments: see [`ATTACHMENT_SHIFT`].
     count: u64,
@@ -335,9 +340,47 @@ impl Client {
                     prefetch: attachment.subscription.prefetch,
                     arguments: consumer.arguments.to_vec(),
                     active: attachment.address.is_some(),
+                    single_active: attachment.single_active,
+                    timeout_ms: attachment.terms.timeout_ms,
                 })
             })
             .collect()
+    }
+
+    /// Whether all nodes know what level 3 has added to the calls of sessions.
+    fn knows_rules(&self) -> bool {
+        self.node.metadata().table().read().level() >= warren_model::Level::QUEUE_RULES
+    }
+
+    pub(crate) fn set_single_active(&mut self, consumer: u32, active: bool) {
+        if let Some(attachment) = self.attachments.get_mut(&consumer) {
+            attachment.single_active = Some(active);
+        }
+    }
+
+    /// A queue has cancelled a consumer and taken these messages back; it may hold others yet.
+    pub(crate) fn timed_out(
+        &mut self,
+        session: &mut Session,
+        consumer: u32,
+        positions: &[u64],
+        timeout_ms: u64,
+    ) {
+        let Some(attachment) = self.attachments.get_mut(&consumer) else {
+            return;
+        };
+        attachment.consumes = false;
+        let (queue, count) = (attachment.queue, attachment.count << ATTACHMENT_SHIFT);
+        tracing::warn!(session = %self.id, user = self.user, timeout_ms, "a consumer did not acknowledge in time, and is cancelled");
+        session.lost(
+            consumer,
+            &positions.iter().map(|p| p | count).collect::<Vec<_>>(),
+        );
+        if matches!(queue.place, Place::Shard(_)) {
+            // The word may be an earlier leader's, and the consumer attached to the next by now.
+            self.attach_anew(session, consumer);
+        }
+        session.timed_out(consumer, timeout_ms, self);
     }
 
     pub(crate) fn cancelled(&mut self, session: &mut Session, consumer: u32) {

@@ -1,15 +1,20 @@
 //! Requests of a session that queue owners answer, and what becomes of them when an owner is lost or changes.
 
-use super::{ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, RETRY_PAUSE, Take, Then};
+use super::{
+    ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, OWN_REQUEST, RETRY_PAUSE, Take, Then,
+};
 use crate::connection::Inbox;
+use crate::lanes::COMMAND_DEADLINE;
+use crate::owners::Address;
 use crate::wire::{Answer, Ask, Question, Settled, ToOwner, ToSession};
-use crate::worker::COMMAND_DEADLINE;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 use warren_consensus::{ProposeError, Proposed};
 use warren_model::command::Place;
 use warren_model::message::Message;
-use warren_model::{Command, NodeId, Outcome, QueueId, QueueRef, Refusal, Settlement, ShardId};
+use warren_model::{
+    Command, NodeId, Outcome, QueueId, QueueRef, Refusal, Settlement, ShardId, Terms,
+};
 use warren_session::{Got, Host as _, Reply, Session};
 
 /// Why a queue that is there cannot be asked, in the words that clients know.
@@ -297,6 +302,8 @@ impl Client {
             | Ask::Consume { .. }
             | Ask::Reattach { .. }
             | Ask::Cancel { .. }
+            | Ask::Terms { .. }
+            | Ask::Operate(_)
             | Ask::Fence => return None,
         }
         let number = self.publisher.last_batch_for(shard, asked.queue.id)?;
@@ -356,6 +363,7 @@ impl Client {
             }
         }
         self.publisher.make_known_to(address);
+        self.state_terms(address, &asked);
         let question = Question {
             session: self.id,
             id,
@@ -371,6 +379,24 @@ impl Client {
         }
         asked.sent = true;
         self.asked.insert(id, asked);
+    }
+
+    /// Tells an owner the terms of the consumer that it is asked for next, if it has any.
+    fn state_terms(&self, address: Address, asked: &Asked) {
+        if let Some(consumer) = asked.ask.consumer()
+            && let Some(&Attachment { terms, .. }) = self.attachments.get(&consumer)
+            && terms != Terms::default()
+            && self.knows_rules()
+        {
+            let question = Question {
+                session: self.id,
+                id: OWN_REQUEST,
+                queue: asked.queue.id,
+                ask: Ask::Terms { consumer, terms },
+            };
+            // If this is lost, so is the question behind it, and both are sent again.
+            let _ = self.node.send_to_lane(address, ToOwner::Ask(question));
+        }
     }
 
     /// The owner cannot be reached, or is another one by now: tries again after a pause, until the deadline.
@@ -470,6 +496,8 @@ impl Client {
             | Ask::Get { .. }
             | Ask::Purge
             | Ask::Delete { .. }
+            | Ask::Terms { .. }
+            | Ask::Operate(_)
             | Ask::Fence => {
                 if let Ask::Consume { consumer, .. } = asked.ask {
                     // Its owner may have it by now.
@@ -564,6 +592,19 @@ impl Client {
         if pending || (!attachment.consumes && holds.is_empty()) {
             return;
         }
+        self.state_holds(consumer, holds);
+    }
+
+    /// Tells a shard's leader what a consumer is and holds now, even if that is nothing.
+    pub(super) fn attach_anew(&mut self, session: &Session, consumer: u32) {
+        let holds = held_by(session, |c| c == consumer).remove(&consumer);
+        self.state_holds(consumer, holds.unwrap_or_default());
+    }
+
+    fn state_holds(&mut self, consumer: u32, holds: Vec<u64>) {
+        let Some(attachment) = self.attachments.get(&consumer) else {
+            return;
+        };
         let ask = Ask::Reattach {
             consumer,
             subscription: attachment.consumes.then_some(attachment.subscription),
@@ -664,7 +705,7 @@ fn reply_of(answer: Answer) -> Reply {
         Answer::Counted(count) => Reply::Counted(count),
         Answer::Empty => Reply::Empty,
         Answer::Refused { code, text } => Reply::Refused(Refusal { code, text }),
-        Answer::Got { .. } | Answer::NotHere | Answer::Attached { .. } => {
+        Answer::Got { .. } | Answer::NotHere | Answer::Attached { .. } | Answer::Found { .. } => {
             Reply::Refused(Refusal::new(541, "unexpected answer of a queue's owner"))
         }
     }

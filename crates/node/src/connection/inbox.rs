@@ -67,11 +67,12 @@ impl Inbox {
                 ToSession::Deliveries(_)
                 | ToSession::AskLeave { .. }
                 | ToSession::GiveBack { .. }
+                | ToSession::TimedOut { .. }
                 | ToSession::Cancelled { .. },
             )
             | Self::DirectReply(_) => Manner::Waits,
             // The client may go on publishing, and may have to before it reads.
-            Self::Owner(ToSession::Published { .. })
+            Self::Owner(ToSession::Published { .. } | ToSession::Activity { .. })
             | Self::Close(_)
             | Self::Describe(..)
             | Self::UserDeleted(_)

@@ -1,9 +1,9 @@
 //! Clients of a node in this process that do not read, or go on writing.
 
 use super::*;
+use crate::lanes::LaneMessage;
 use crate::leaders::{Leader, Reattaching};
 use crate::testing::{Amqp, method_name, start};
-use crate::worker::LaneMessage;
 use tokio::time::timeout;
 use warren_protocol::{ConnectionClose, QueuePurge};
 

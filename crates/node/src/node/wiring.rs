@@ -4,11 +4,12 @@ use super::Node;
 use crate::audit;
 use crate::churn::Churned;
 use crate::connection::Inbox;
+use crate::lanes::{LaneMessage, lane_at};
 use crate::replies;
 use crate::wire::{FromPeer, ToNode, decode_from_peer, decode_to_session};
-use crate::worker::LaneMessage;
 use std::sync::Weak;
 use warren_consensus::Hooks;
+use warren_model::command::Place;
 use warren_model::{NodeId, QueueId};
 use warren_routing::Event;
 use warren_transport::{Frame, Handler, Hello, Lane, LinkId, ReplyTo};
@@ -24,7 +25,7 @@ impl Hooks for Wiring {
             return;
         }
         let mut deleted: Vec<QueueId> = Vec::new();
-        let mut members = false;
+        let (mut members, mut rules) = (false, false);
         let mut created = 0;
         for event in events {
             match event {
@@ -41,7 +42,18 @@ impl Hooks for Wiring {
                 Event::MembersChanged { .. } => members = true,
                 Event::LimitsChanged => node.in_use.kick(),
                 Event::ShardMoved { .. } | Event::ShardsPlaced => node.keeper_kick.notify_one(),
-                Event::QueueCreated { .. } => created += 1,
+                Event::QueueCreated { id, place } => {
+                    created += 1;
+                    let owner = match *place {
+                        Place::Shard(shard) => node.leaders.get(shard).map(|leader| leader.node),
+                        Place::Node(owner, _) => Some(owner),
+                    };
+                    if owner == Some(node.id) {
+                        // Lanes live as long as the node.
+                        let _ = node.send_here(lane_at(*id, *place), LaneMessage::Created(*id));
+                    }
+                }
+                Event::RulesChanged => rules = true,
                 // What a session remembers of its user is asked anew at each use. As in RabbitMQ,
                 // consumers go on without the permission that they began with.
                 Event::UserChanged { .. } => {}
@@ -54,6 +66,9 @@ impl Hooks for Wiring {
         }
         if !deleted.is_empty() {
             node.to_all_lanes(|| LaneMessage::Deleted(deleted.clone()));
+        }
+        if rules {
+            node.to_all_lanes(|| LaneMessage::Revise);
         }
         if members {
             node.members_changed();

@@ -1,29 +1,21 @@
 //! A task that carries the broker's own messages, such as dead letters, to queues.
 //!
-//! Flow: [`Courier::send`] never waits. The task routes parcels in their order while its window has
+//! Flow: [`Courier::send`] never waits. The task sends parcels in their order while its window has
 //! room, and reports each one's [`Fate`] once. It has a session only while it has work.
 //! Invariants: a queue gets parcels in the order in which they were sent, each once, through
 //! changes of its leader too. No permission is asked and no alarm holds a parcel back: the message
 //! is in the broker already. The caller bounds the parcels whose fate it has not heard yet.
 
-#![cfg_attr(
-    not(test),
-    allow(dead_code, reason = "no queue sends dead letters yet")
-)]
-
 use super::standalone::{Interrupted, LEASE_PAUSE, Standalone};
-use super::{Hops, Publisher, Tag};
+use super::{Publisher, Tag};
 use crate::node::Node;
 use bytes::Bytes;
-use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use warren_model::QueueRef;
-use warren_model::message::Message;
-use warren_routing::{Route, Table};
 
 /// A session without work ends after so long: each beginning and end costs entries in the logs.
 const LINGER: Duration = Duration::from_secs(2);
@@ -38,37 +30,17 @@ pub(crate) struct Parcel<T> {
     pub(crate) tag: T,
     /// One whole record, which the queues store as it is.
     pub(crate) record: Bytes,
-    pub(crate) to: Destination,
-}
-
-/// The queues that a parcel is for.
-#[derive(Clone, Debug)]
-pub(crate) enum Destination {
-    /// These, which the caller has found.
-    Queues(Vec<QueueRef>),
-    /// Those that an exchange routes to, be it internal or not.
-    Exchange {
-        vhost: Arc<str>,
-        exchange: Arc<str>,
-        /// All of them: the record's own key and its `CC` are not looked at.
-        routing_keys: Vec<Vec<u8>>,
-        /// Names of queues that are left out.
-        barred: Vec<String>,
-    },
+    pub(crate) to: QueueRef,
 }
 
 /// The end of a parcel's way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
-    /// All of its queues have it, as a confirm would say.
+    /// Its queue has it, as a confirm would say.
     Taken,
-    /// A queue has refused it or was out of reach for too long, or this node was. Any of its queues
-    /// may have it all the same.
+    /// Its queue has refused it or was out of reach for too long, or this node was. The queue may
+    /// have it all the same.
     Refused,
-    /// The exchange is missing or leads to no queue.
-    NoRoute,
-    /// The exchange leads to barred queues alone.
-    Barred,
 }
 
 /// The sender's end. The task ends when this is dropped and all fates are reported.
@@ -91,7 +63,6 @@ impl<T: Send + 'static> Courier<T> {
             under_way: BTreeMap::new(),
             last_sequence: 0,
             fates: Vec::new(),
-            route: Route::default(),
             unroutable_since: None,
         };
         tokio::spawn(task.run());
@@ -105,13 +76,6 @@ impl<T: Send + 'static> Courier<T> {
     }
 }
 
-/// A parcel whose queues have not all answered.
-struct UnderWay<T> {
-    tag: T,
-    open: u32,
-    fate: Fate,
-}
-
 type Report<T> = Box<dyn FnMut(Vec<(T, Fate)>) + Send>;
 
 struct Task<T> {
@@ -119,11 +83,10 @@ struct Task<T> {
     parcels: mpsc::UnboundedReceiver<Parcel<T>>,
     report: Report<T>,
     waiting: VecDeque<Parcel<T>>,
-    under_way: BTreeMap<u64, UnderWay<T>>,
+    under_way: BTreeMap<u64, T>,
     last_sequence: u64,
     /// Not reported yet.
     fates: Vec<(T, Fate)>,
-    route: Route,
     unroutable_since: Option<Instant>,
 }
 
@@ -134,7 +97,7 @@ impl<T> Task<T> {
             if let Err(why) = self.serve(Standalone::open(&self.node)).await {
                 tracing::debug!(%why, "a courier's session has ended");
                 let lost = std::mem::take(&mut self.under_way).into_values();
-                self.fates.extend(lost.map(|p| (p.tag, Fate::Refused)));
+                self.fates.extend(lost.map(|tag| (tag, Fate::Refused)));
                 self.refuse_waiting();
                 self.report();
                 sleep(REOPEN_PAUSE).await;
@@ -179,80 +142,24 @@ impl<T> Task<T> {
             return;
         }
         self.unroutable_since = None;
+        let owners = self.node.current_owners();
         while publisher.has_room()
             && let Some(Parcel { tag, record, to }) = self.waiting.pop_front()
         {
-            let hops = match self.hops(publisher, &record, &to) {
-                Ok(hops) => hops,
-                Err(fate) => {
-                    self.fates.push((tag, fate));
-                    continue;
-                }
-            };
+            let hop = publisher.hop(&owners, to.id, to.place);
             self.last_sequence += 1;
             let (series, sequence) = (0, self.last_sequence);
             let write = |block: &mut Vec<u8>| block.extend_from_slice(&record);
-            let open = publisher.enqueue_with(&hops, Some(Tag { series, sequence }), write);
-            let fate = Fate::Taken;
-            self.under_way
-                .insert(sequence, UnderWay { tag, open, fate });
-        }
-    }
-
-    /// A parcel's queues, or its fate if it has none.
-    fn hops(
-        &mut self,
-        publisher: &mut Publisher,
-        record: &[u8],
-        to: &Destination,
-    ) -> Result<Hops, Fate> {
-        let message = Message::read(record, 0).map_err(|error| {
-            tracing::error!(%error, "a courier was given no record");
-            Fate::Refused
-        })?;
-        let table = self.node.metadata().table().read();
-        let owners = self.node.owners(&table);
-        let mut hop = |id, place| publisher.hop(&owners, id, place);
-        match to {
-            Destination::Queues(queues) if queues.is_empty() => Err(Fate::NoRoute),
-            Destination::Queues(queues) => Ok(queues.iter().map(|q| hop(q.id, q.place)).collect()),
-            Destination::Exchange {
-                vhost,
-                exchange,
-                routing_keys,
-                barred,
-            } => {
-                let keys: SmallVec<[&[u8]; 4]> = routing_keys.iter().map(Vec::as_slice).collect();
-                let publish = warren_routing::Publish {
-                    vhost,
-                    exchange: exchange.as_bytes(),
-                    routing_keys: &keys,
-                    properties: message.properties,
-                };
-                route(&table, &publish, barred, &mut self.route)?;
-                Ok(self
-                    .route
-                    .queues
-                    .iter()
-                    .map(|q| hop(q.id, q.place))
-                    .collect())
-            }
+            publisher.enqueue_with(&[hop], Some(Tag { series, sequence }), write);
+            self.under_way.insert(sequence, tag);
         }
     }
 
     fn collect(&mut self, publisher: &mut Publisher) {
         for (Tag { sequence, .. }, is_taken) in publisher.outcomes() {
-            let Some(parcel) = self.under_way.get_mut(&sequence) else {
-                continue;
-            };
-            parcel.open -= 1;
-            if !is_taken {
-                parcel.fate = Fate::Refused;
-            }
-            if parcel.open == 0 {
-                let done = self.under_way.remove(&sequence);
-                self.fates.extend(done.map(|p| (p.tag, p.fate)));
-            }
+            let fate = if is_taken { Fate::Taken } else { Fate::Refused };
+            self.fates
+                .extend(self.under_way.remove(&sequence).map(|tag| (tag, fate)));
         }
     }
 
@@ -267,26 +174,4 @@ impl<T> Task<T> {
             (self.report)(std::mem::take(&mut self.fates));
         }
     }
-}
-
-/// Finds at least one queue that is not barred.
-fn route(
-    table: &Table,
-    publish: &warren_routing::Publish<'_>,
-    barred: &[String],
-    out: &mut Route,
-) -> Result<(), Fate> {
-    if table.route_internally(publish, out).is_err() || out.queues.is_empty() {
-        return Err(Fate::NoRoute);
-    }
-    for queue in barred
-        .iter()
-        .filter_map(|name| table.queue(publish.vhost, name))
-    {
-        out.queues.retain(|target| target.id != queue.id);
-    }
-    if out.queues.is_empty() {
-        return Err(Fate::Barred);
-    }
-    Ok(())
 }

@@ -34,6 +34,7 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::vec::Drain;
+use warren_model::head::Flags;
 use warren_model::message::append_head;
 use warren_model::{SessionId, ShardId};
 use warren_protocol::delivery_mode;
@@ -169,9 +170,10 @@ impl Publisher {
 
     /// Puts a message into the batches of its queues' owners. Returns how many outcomes will come.
     #[inline]
-    fn enqueue(&mut self, draft: &Draft<'_>, hops: &[Hop], tag: Option<Tag>) -> u32 {
+    fn enqueue(&mut self, draft: &Draft<'_>, flags: Flags, hops: &[Hop], tag: Option<Tag>) -> u32 {
         let persistent = delivery_mode(draft.properties) == Some(2);
         self.enqueue_with(hops, tag, |block| {
+            let start = block.len();
             append_head(
                 block,
                 draft.exchange,
@@ -180,6 +182,7 @@ impl Publisher {
                 draft.body.len(),
                 persistent,
             );
+            flags.set_in(&mut block[start..]);
             block.extend_from_slice(draft.body);
         })
     }

@@ -11,7 +11,8 @@ use crate::replies;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use warren_model::command::Place;
-use warren_model::{NodeId, QueueId, Refusal};
+use warren_model::head::Flags;
+use warren_model::{Level, NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, TableBuilder, property_flags};
 use warren_routing::Table;
 
@@ -25,6 +26,14 @@ pub(crate) struct Author<'a> {
     pub(crate) who: &'a dyn Fn() -> Who,
 }
 
+/// What a message's headers add to its way.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ByHeaders<'a> {
+    /// The keys of `CC` and `BCC`.
+    pub(super) copies: &'a [u8],
+    pub(super) flags: Flags,
+}
+
 impl Publisher {
     /// Routes a message and puts it into its batches. Returns how many outcomes will come if it has
     /// a tag: 0 if it has no route. The caller sees to it that the node may route.
@@ -35,30 +44,31 @@ impl Publisher {
         draft: &Draft<'_>,
         tag: Option<Tag>,
     ) -> Result<u32, Refusal> {
-        self.with_way(author, draft, |publisher, draft, hops, copies| {
+        self.with_way(author, draft, |publisher, draft, hops, by_headers| {
             publisher.passing.intake.to_confirm += u64::from(tag.is_some());
-            publisher.dispatch(author.vhost, draft, hops, copies, tag)
+            publisher.dispatch(author.vhost, draft, hops, by_headers, tag)
         })
     }
 
-    /// Calls `then` with the message as its receivers get it, its queues, and the keys that `CC` and
-    /// `BCC` add.
+    /// Calls `then` with the message as its queues get it, those queues, and what its headers add.
     #[inline]
     pub(super) fn with_way<R>(
         &mut self,
         author: &Author<'_>,
         draft: &Draft<'_>,
-        then: impl FnOnce(&mut Self, &Draft<'_>, &[Hop], &[u8]) -> R,
+        then: impl FnOnce(&mut Self, &Draft<'_>, &[Hop], ByHeaders<'_>) -> R,
     ) -> Result<R, Refusal> {
         if !property_flags(draft.properties).is_ok_and(|f| f.has_headers()) {
             let hops = self.way(author, draft, &[])?;
-            return Ok(then(self, draft, &hops, &[]));
+            return Ok(then(self, draft, &hops, ByHeaders::default()));
         }
         let properties = Properties::parse(draft.properties)
             .map_err(|_| Refusal::new(SYNTAX_ERROR, "malformed properties"))?;
         let copies = copies::of(properties.headers.unwrap_or_default())?;
         let hops = self.way(author, draft, &copies)?;
-        let rewritten = without_bcc(&properties);
+        let flags = self.flags(author.vhost, draft, &properties)?;
+        let keeps_bcc = flags.has(Flags::BLIND_COPIES);
+        let rewritten = (!keeps_bcc).then(|| without_bcc(&properties)).flatten();
         let properties = rewritten.as_deref().unwrap_or(draft.properties);
         Ok(then(
             self,
@@ -67,8 +77,33 @@ impl Publisher {
                 ..*draft
             },
             &hops,
-            &copies,
+            ByHeaders {
+                copies: &copies,
+                flags,
+            },
         ))
+    }
+
+    /// The flags of a message's record. Nodes of older releases would pass over them.
+    fn flags(
+        &self,
+        vhost: &str,
+        draft: &Draft<'_>,
+        properties: &Properties<'_>,
+    ) -> Result<Flags, Refusal> {
+        let headers = properties.headers.unwrap_or_default();
+        if Flags::of_publish(headers, true) == Flags::default() {
+            return Ok(Flags::default());
+        }
+        let table = self.node.metadata().table().read();
+        let flags = Flags::of_publish(headers, table.delays(vhost, draft.exchange));
+        match (table.level() >= Level::QUEUE_RULES, flags.delay_header()) {
+            (true, _) => Ok(flags),
+            (false, None) => Ok(Flags::default()),
+            (false, Some(header)) => Err(Refusal::precondition_failed(format!(
+                "the header '{header}' takes a newer release on all nodes"
+            ))),
+        }
     }
 
     /// Gives a message to its queues and reply addresses. Returns how many outcomes will come.
@@ -78,10 +113,10 @@ impl Publisher {
         vhost: &str,
         draft: &Draft<'_>,
         hops: &[Hop],
-        copies: &[u8],
+        ByHeaders { copies, flags }: ByHeaders<'_>,
         tag: Option<Tag>,
     ) -> u32 {
-        let queues = self.enqueue(draft, hops, tag);
+        let queues = self.enqueue(draft, flags, hops, tag);
         // No queue has an address for its name.
         if queues > 0 && copies.is_empty() {
             return queues;
@@ -92,10 +127,12 @@ impl Publisher {
     fn reply(&mut self, vhost: &str, draft: &Draft<'_>, copies: &[u8], tag: Option<Tag>) -> u32 {
         let addresses = reply_addresses(draft, copies);
         for &(node, address) in &addresses {
+            let blind = (!copies.is_empty())
+                .then(|| without_bcc(&Properties::parse(draft.properties).ok()?));
             let head = replies::Head {
                 vhost: vhost.to_owned(),
                 address: address.to_owned(),
-                properties: draft.properties.to_vec(),
+                properties: blind.flatten().unwrap_or_else(|| draft.properties.to_vec()),
             };
             let is_sent = replies::send(&self.node, node, head, draft.body);
             self.outcomes.extend(tag.map(|tag| (tag, is_sent)));

@@ -1,9 +1,10 @@
 //! Messages that are routed now and enqueued later, as a transaction's are.
 
 use super::routes::Hop;
-use super::routing::reply_addresses;
+use super::routing::{ByHeaders, reply_addresses};
 use super::{Author, Draft, Publisher, Tag};
 use warren_model::Refusal;
+use warren_model::head::Flags;
 
 /// A message with its way. It is good for the publisher alone that made it.
 pub(crate) struct Staged {
@@ -12,6 +13,7 @@ pub(crate) struct Staged {
     properties: Box<[u8]>,
     body: Box<[u8]>,
     copies: Box<[u8]>,
+    flags: Flags,
     hops: Vec<Hop>,
 }
 
@@ -23,18 +25,23 @@ impl Publisher {
         author: &Author<'_>,
         draft: &Draft<'_>,
     ) -> Result<Option<(Staged, u32)>, Refusal> {
-        self.with_way(author, draft, |_, draft, hops, copies| {
-            let receivers = hops.len() + reply_addresses(draft, copies).len();
-            let staged = || Staged {
-                exchange: draft.exchange.into(),
-                routing_key: draft.routing_key.into(),
-                properties: draft.properties.into(),
-                body: draft.body.into(),
-                copies: copies.into(),
-                hops: hops.into(),
-            };
-            (receivers > 0).then(|| (staged(), receivers as u32))
-        })
+        self.with_way(
+            author,
+            draft,
+            |_, draft, hops, ByHeaders { copies, flags }| {
+                let receivers = hops.len() + reply_addresses(draft, copies).len();
+                let staged = || Staged {
+                    exchange: draft.exchange.into(),
+                    routing_key: draft.routing_key.into(),
+                    properties: draft.properties.into(),
+                    body: draft.body.into(),
+                    copies: copies.into(),
+                    flags,
+                    hops: hops.into(),
+                };
+                (receivers > 0).then(|| (staged(), receivers as u32))
+            },
+        )
     }
 
     /// Publishes a message to those of its queues that are still there. Returns how many outcomes
@@ -52,6 +59,15 @@ impl Publisher {
             properties: &staged.properties,
             body: &staged.body,
         };
-        self.dispatch(vhost, &draft, &staged.hops, &staged.copies, Some(tag))
+        self.dispatch(
+            vhost,
+            &draft,
+            &staged.hops,
+            ByHeaders {
+                copies: &staged.copies,
+                flags: staged.flags,
+            },
+            Some(tag),
+        )
     }
 }

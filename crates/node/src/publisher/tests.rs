@@ -1,6 +1,6 @@
 //! Publishers against a node in this process.
 
-use super::courier::{Courier, Destination, Fate, Parcel};
+use super::courier::{Courier, Fate, Parcel};
 use super::standalone::Standalone;
 use super::*;
 use crate::connection::Inbox;
@@ -9,9 +9,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use warren_model::{QueueId, QueueRef};
-use warren_protocol::{ExchangeDeclare, QueueBind};
 
-/// A node with the queues `a` and `b` behind the internal exchange `both`, and a courier.
+/// A node with the queues `a` and `b`, and a courier.
 struct World {
     node: Arc<Node>,
     client: Amqp,
@@ -23,22 +22,8 @@ impl World {
     async fn new() -> Self {
         let node = start().await;
         let mut client = Amqp::open(&node).await;
-        let declare = ExchangeDeclare {
-            exchange: "both".into(),
-            kind: "fanout".into(),
-            internal: true,
-            ..ExchangeDeclare::default()
-        };
-        client.send(1, declare).await;
         for queue in ["a", "b"] {
             client.declare(queue).await;
-            let bind = QueueBind {
-                queue: queue.into(),
-                exchange: "both".into(),
-                ..QueueBind::default()
-            };
-            client.send(1, bind).await;
-            client.wait_for("queue.bind-ok").await;
         }
         let (sender, fates) = mpsc::unbounded_channel();
         let courier = Courier::start(node.clone(), move |fates| drop(sender.send(fates)));
@@ -60,7 +45,7 @@ impl World {
     }
 
     /// Sends 10 kB that begin with the tag.
-    fn send(&self, tag: u32, to: Destination) {
+    fn send(&self, tag: u32, to: QueueRef) {
         let mut body = tag.to_be_bytes().to_vec();
         body.resize(10_000, 0);
         let mut writer = Publisher::new(self.node.clone(), self.node.own_session());
@@ -97,6 +82,7 @@ fn enqueue(publisher: &mut Publisher, queue: QueueRef, body: &[u8], sequence: u6
     let hop = publisher.hop(&publisher.node.current_owners(), queue.id, queue.place);
     publisher.enqueue(
         &draft,
+        Flags::default(),
         &[hop],
         Some(Tag {
             series: 0,
@@ -105,20 +91,11 @@ fn enqueue(publisher: &mut Publisher, queue: QueueRef, body: &[u8], sequence: u6
     );
 }
 
-fn by(exchange: &str, barred: &[&str]) -> Destination {
-    Destination::Exchange {
-        vhost: "/".into(),
-        exchange: exchange.into(),
-        routing_keys: vec![b"k".to_vec()],
-        barred: barred.iter().map(|&name| name.to_owned()).collect(),
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_courier_keeps_the_order_of_more_than_its_window() {
     let mut world = World::new().await;
     for tag in 0..300 {
-        world.send(tag, by("both", &["b"]));
+        world.send(tag, world.queue("a"));
     }
     let taken: Vec<_> = (0..300).map(|tag| (tag, Fate::Taken)).collect();
     assert_eq!(world.fates(300).await, taken);
@@ -136,15 +113,7 @@ async fn each_parcel_has_its_own_fate() {
         id: QueueId(1),
         ..a
     };
-    let cases = [
-        (by("both", &[]), Fate::Taken),
-        (Destination::Queues(vec![gone, a]), Fate::Refused),
-        (Destination::Queues(vec![a]), Fate::Taken),
-        (Destination::Queues(Vec::new()), Fate::NoRoute),
-        (by("missing", &[]), Fate::NoRoute),
-        (by("amq.direct", &["a"]), Fate::NoRoute),
-        (by("both", &["a", "b"]), Fate::Barred),
-    ];
+    let cases = [(a, Fate::Taken), (gone, Fate::Refused), (a, Fate::Taken)];
     let mut expected = Vec::new();
     for (tag, (to, fate)) in (0..).zip(cases) {
         world.send(tag, to);
@@ -163,11 +132,11 @@ async fn a_courier_whose_session_was_closed_refuses_the_rest_and_begins_anew() {
         place,
         ..world.queue("a")
     };
-    world.send(1, Destination::Queues(vec![leaderless]));
+    world.send(1, leaderless);
     world.sessions_come_to(2).await;
     world.node.broadcast(|| Inbox::Close("cut off".into()));
     assert_eq!(world.fates(1).await, [(1, Fate::Refused)]);
-    world.send(2, by("both", &[]));
+    world.send(2, world.queue("a"));
     assert_eq!(world.fates(1).await, [(2, Fate::Taken)]);
 }
 

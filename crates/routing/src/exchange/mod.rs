@@ -5,6 +5,7 @@
 //! Invariant: what a matcher answers depends on the set of its bindings alone, never on the order in which they came.
 
 mod consistent_hash;
+pub(crate) mod delayed;
 mod direct;
 mod fanout;
 mod headers;
@@ -172,6 +173,7 @@ exchange_types! {
     Topic(topic::Topic) = "topic";
     Headers(headers::Headers) = "headers";
     ConsistentHash(consistent_hash::ConsistentHash) = "x-consistent-hash";
+    Delayed(delayed::Delayed) = "x-delayed-message";
 }
 
 /// Exchanges that every virtual host has from the start: name and type.

@@ -1,0 +1,276 @@
+//! Carries one leader's dead letters to their targets, in a task beside its lane.
+//!
+//! Flow: a letter gets its history and is routed once. Each of its target queues has a line of its
+//! own, so a target that is full or without a leader is tried again without further copies for the
+//! others. The leader hears a letter's fate when all targets have it.
+//! Invariants: after a refusal a line waits for all its answers and begins again with the oldest
+//! letter. The leader bounds the letters that are under way. The task ends with the leader, whose
+//! successor sends again what the log has as dying.
+
+use super::{LaneMessage, Realm};
+use crate::node::Node;
+use crate::publisher::courier::{self, Courier, Parcel};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use warren_model::head::Flags;
+use warren_model::message::Message;
+use warren_model::rules::Strategy;
+use warren_model::{QueueId, QueueRef};
+use warren_protocol::Properties;
+use warren_queue::death::Death;
+use warren_queue::leader::{DeadLetters, Definition};
+use warren_queue::{DeadLetter, Fate};
+use warren_routing::{Publish, Route, Table};
+
+/// How long a target that has refused a letter is left alone, and a node without a lease waits.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// The lane's end of the task.
+pub(super) struct Forwarder(mpsc::UnboundedSender<DeadLetters>);
+
+/// A target, and a letter's number.
+type Tag = (QueueRef, u64);
+
+struct UnderWay {
+    queue: QueueId,
+    position: u64,
+    record: Bytes,
+    /// Targets that do not have it yet.
+    open: usize,
+    is_tried_once: bool,
+    fate: Fate,
+}
+
+/// The letters for one target.
+#[derive(Default)]
+struct Line {
+    unsent: BTreeSet<u64>,
+    sent: usize,
+    /// Since a refusal: how many may be sent at once, and from when on.
+    caution: Option<(usize, Instant)>,
+}
+
+struct Task {
+    node: Arc<Node>,
+    courier: Courier<Tag>,
+    unrouted: VecDeque<DeadLetters>,
+    letters: BTreeMap<u64, UnderWay>,
+    last_letter: u64,
+    lines: BTreeMap<QueueRef, Line>,
+    fates: BTreeMap<QueueId, Vec<(u64, Fate)>>,
+    route: Route,
+}
+
+impl Forwarder {
+    pub(super) fn start(node: Arc<Node>, lane: u8, realm: Realm, term: u64) -> Self {
+        let (sender, mut letters) = mpsc::unbounded_channel();
+        let (report, mut answers) = mpsc::unbounded_channel();
+        let mut task = Task {
+            courier: Courier::start(node.clone(), move |fates| drop(report.send(fates))),
+            node,
+            unrouted: VecDeque::new(),
+            letters: BTreeMap::new(),
+            last_letter: 0,
+            lines: BTreeMap::new(),
+            fates: BTreeMap::new(),
+            route: Route::default(),
+        };
+        tokio::spawn(async move {
+            loop {
+                let waits = !task.unrouted.is_empty() || task.lines.values().any(|l| l.sent == 0);
+                tokio::select! {
+                    biased;
+                    more = letters.recv() => match more {
+                        Some(more) => task.unrouted.push_back(more),
+                        None => return,
+                    },
+                    Some(answers) = answers.recv() => task.answered(answers),
+                    () = sleep(RETRY_PAUSE), if waits => {}
+                }
+                task.route_all();
+                task.send();
+                for (queue, fates) in std::mem::take(&mut task.fates) {
+                    // Lanes live as long as the node.
+                    let _ = task.node.send_here(
+                        lane,
+                        LaneMessage::Forwarded {
+                            realm,
+                            term,
+                            queue,
+                            fates,
+                        },
+                    );
+                }
+            }
+        });
+        Self(sender)
+    }
+
+    pub(super) fn send(&self, letters: DeadLetters) {
+        // The task outlives this sender, unless the runtime ends.
+        let _ = self.0.send(letters);
+    }
+}
+
+impl Task {
+    fn route_all(&mut self) {
+        let node = self.node.clone();
+        while node.metadata().may_route()
+            && let Some(DeadLetters {
+                queue,
+                definition,
+                letters,
+            }) = self.unrouted.pop_front()
+        {
+            let time_s = (node.settings().wall_clock_ms)() / 1000;
+            for letter in letters {
+                let routed = self.route(
+                    &node.metadata().table().read(),
+                    &definition,
+                    &letter,
+                    time_s,
+                );
+                match routed {
+                    Ok(record) => self.line_up(UnderWay {
+                        queue,
+                        position: letter.position,
+                        record,
+                        open: self.route.queues.len(),
+                        is_tried_once: definition.rules.strategy() == Some(Strategy::AtMostOnce),
+                        fate: Fate::Unroutable,
+                    }),
+                    Err(fate) => self
+                        .fates
+                        .entry(queue)
+                        .or_default()
+                        .push((letter.position, fate)),
+                }
+            }
+        }
+    }
+
+    /// A letter's record, with its targets in `self.route`; or its fate if it has none.
+    fn route(
+        &mut self,
+        table: &Table,
+        from: &Definition,
+        dead: &DeadLetter,
+        time_s: u64,
+    ) -> Result<Bytes, Fate> {
+        let to = from.rules.dead_letters.as_ref().ok_or(Fate::Dropped)?;
+        let death = Death {
+            queue: &from.name,
+            reason: dead.reason,
+            time_s,
+        };
+        let mut letter = death.letter(&dead.record, to).ok_or(Fate::Unroutable)?;
+        let message = Message::read(&letter.record, 0).map_err(|_| Fate::Unroutable)?;
+        let publish = Publish {
+            vhost: &from.vhost,
+            exchange: &to.exchange,
+            routing_keys: &letter.keys.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+            properties: message.properties,
+        };
+        if table.route_internally(&publish, &mut self.route).is_err()
+            || self.route.queues.is_empty()
+        {
+            return Err(Fate::Unroutable);
+        }
+        for name in &letter.barred {
+            let barred = table
+                .queue(&from.vhost, &String::from_utf8_lossy(name))
+                .map(|queue| queue.id);
+            self.route.queues.retain(|target| Some(target.id) != barred);
+        }
+        if self.route.queues.is_empty() {
+            return Err(Fate::Dropped);
+        }
+        if table.delays(&from.vhost, &to.exchange)
+            && let Ok(Properties {
+                headers: Some(headers),
+                ..
+            }) = Properties::parse(message.properties)
+        {
+            Flags::of_publish(headers, true).set_in(&mut letter.record);
+        }
+        Ok(letter.record.into())
+    }
+
+    fn line_up(&mut self, letter: UnderWay) {
+        self.last_letter += 1;
+        self.letters.insert(self.last_letter, letter);
+        for target in &self.route.queues {
+            let target = QueueRef {
+                id: target.id,
+                place: target.place,
+            };
+            self.lines
+                .entry(target)
+                .or_default()
+                .unsent
+                .insert(self.last_letter);
+        }
+    }
+
+    fn send(&mut self) {
+        let now = Instant::now();
+        self.lines
+            .retain(|_, line| line.sent + line.unsent.len() > 0);
+        for (target, line) in &mut self.lines {
+            while line
+                .caution
+                .is_none_or(|(window, from)| line.sent < window && from <= now)
+                && let Some(number) = line.unsent.pop_first()
+                && let Some(letter) = self.letters.get(&number)
+            {
+                line.sent += 1;
+                self.courier.send(Parcel {
+                    tag: (*target, number),
+                    record: letter.record.clone(),
+                    to: *target,
+                });
+            }
+        }
+    }
+
+    fn answered(&mut self, answers: Vec<(Tag, courier::Fate)>) {
+        for ((target, number), answer) in answers {
+            let (Some(line), Some(letter)) =
+                (self.lines.get_mut(&target), self.letters.get_mut(&number))
+            else {
+                continue;
+            };
+            line.sent -= 1;
+            let is_there = || {
+                self.node
+                    .metadata()
+                    .table()
+                    .read()
+                    .queue_by_id(target.id)
+                    .is_some()
+            };
+            if answer == courier::Fate::Taken {
+                letter.fate = Fate::Taken;
+            } else if !letter.is_tried_once && is_there() {
+                line.unsent.insert(number);
+                line.caution = Some((1, Instant::now() + RETRY_PAUSE));
+                continue;
+            }
+            if let Some((window, _)) = &mut line.caution {
+                *window += 1;
+            }
+            letter.open -= 1;
+            if letter.open == 0 {
+                self.fates
+                    .entry(letter.queue)
+                    .or_default()
+                    .push((letter.position, letter.fate));
+                self.letters.remove(&number);
+            }
+        }
+    }
+}

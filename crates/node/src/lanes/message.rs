@@ -1,0 +1,81 @@
+//! What a lane is sent.
+
+use super::{Hosted, Realm};
+use crate::counts::Told;
+use crate::wire::ToOwner;
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use warren_consensus::{Committed, Leadership};
+use warren_model::{Incarnation, NodeId, QueueId, ShardId};
+use warren_queue::Fate;
+use warren_storage::{Scan, StorageError};
+
+pub(crate) enum LaneMessage {
+    /// From a session.
+    Owner(ToOwner),
+    /// About a shard of this lane.
+    Shard(ShardId, ShardMessage),
+    /// Applied: this queue, which this lane serves, is new.
+    Created(QueueId),
+    /// Applied: these queues are deleted.
+    Deleted(Vec<QueueId>),
+    /// A deletion that a leader had asked for has come to nothing.
+    NotDeleted {
+        realm: Realm,
+        term: u64,
+        queue: QueueId,
+        try_again: bool,
+    },
+    /// The fates of a leader's dead letters, by position.
+    Forwarded {
+        realm: Realm,
+        term: u64,
+        queue: QueueId,
+        fates: Vec<(u64, Fate)>,
+    },
+    /// The link to a node broke, or its incarnations up to this one have ended.
+    PeerGone(NodeId, Option<Incarnation>),
+    /// The table was replaced as a whole, or queues may have other rules.
+    Revise,
+    /// The table has what a message was put aside for, or that has waited for long enough.
+    CaughtUp,
+    /// This incarnation of this node was counted out: its sessions and its queues in memory are gone.
+    Reset(Incarnation),
+    /// Numbers of these queues; of all that are served here if none are named.
+    Counts(Option<Vec<QueueId>>, oneshot::Sender<Told>),
+}
+
+/// What a lane is told of one shard.
+pub(crate) enum ShardMessage {
+    /// The group runs here: this is the state that was kept.
+    Opened(Box<Hosted>),
+    Apply(Vec<Committed>),
+    Leadership(Leadership),
+    /// All sessions of a node have attached their consumers.
+    Reattached {
+        node: NodeId,
+        term: u64,
+    },
+    /// Keep the state.
+    Checkpoint(Bytes, oneshot::Sender<Result<(), StorageError>>),
+    /// A view of the state, for another node.
+    View(oneshot::Sender<Result<Scan, StorageError>>),
+    /// Records of another node's view.
+    Stage {
+        records: Vec<(Bytes, Bytes)>,
+        first: bool,
+        done: oneshot::Sender<Result<(), StorageError>>,
+    },
+    /// What was staged replaces the state.
+    Install(Bytes, oneshot::Sender<Result<(), StorageError>>),
+    /// This node is no replica any more: the state goes.
+    Forget(oneshot::Sender<Result<(), StorageError>>),
+    /// The group does not run here any more.
+    Closed,
+    /// Leadership is about to be handed over: says exactly what was delivered, and answers when that is proposed.
+    HandingOver(oneshot::Sender<()>),
+    /// It was not handed over.
+    KeepsLeading {
+        term: u64,
+    },
+}

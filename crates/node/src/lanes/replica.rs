@@ -1,0 +1,97 @@
+//! A shard as one of its replicas has it: the replicated state, and where its messages lie.
+
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use warren_model::QueueId;
+use warren_queue::shard::Shard;
+
+/// What an entry costs beside its payload, in its frame and in the indexes that point to it: a log of small entries is as long as it is costly.
+const ENTRY_COST: u32 = 256;
+/// Bytes of entries whose payloads are kept for queues that are a little behind.
+const RECENT_BYTES: usize = 4 << 20;
+
+/// A replica of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct Hosted {
+    pub(crate) state: Shard,
+    pub(crate) recent: Recent,
+    /// Bytes of entries applied since the state was last kept.
+    pub(crate) unkept_bytes: u64,
+    /// Sizes of the entries that are in the log since this node was started, oldest first.
+    pub(crate) log: VecDeque<(u64, u32)>,
+    pub(crate) log_bytes: u64,
+    /// Which of the places in the store holds the state: a view that is installed takes the next one.
+    pub(crate) generation: u32,
+    /// Queues with messages in the store, and up to where those are deleted there.
+    pub(crate) stored: BTreeMap<QueueId, u64>,
+    /// Views that are being sent: while there is one, nothing that it may refer to goes.
+    pub(crate) views: Vec<std::sync::Weak<()>>,
+    /// Parts of another node's view lie in the next place in the store.
+    pub(crate) staged: bool,
+    /// An entry could not be applied.
+    pub(crate) damaged: bool,
+}
+
+impl Hosted {
+    /// An entry of the log was applied.
+    pub(crate) fn applied_entry(&mut self, index: u64, payload: &Bytes) {
+        self.recent.push(index, payload);
+        let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
+        // Settled messages are freed by a checkpoint only, however small the entries that settle them.
+        self.unkept_bytes += u64::from(bytes) + self.state.take_settled_bytes();
+        let bytes = bytes.saturating_add(ENTRY_COST);
+        self.log_bytes += u64::from(bytes);
+        self.log.push_back((index, bytes));
+    }
+
+    /// Whether a view is being sent.
+    pub(crate) fn is_viewed(&mut self) -> bool {
+        self.views.retain(|view| view.strong_count() > 0);
+        !self.views.is_empty()
+    }
+}
+
+/// Payloads of the newest entries.
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    entries: VecDeque<(u64, Bytes)>,
+    bytes: usize,
+}
+
+impl Recent {
+    pub(crate) fn push(&mut self, index: u64, payload: &Bytes) {
+        self.bytes += payload.len();
+        self.entries.push_back((index, payload.clone()));
+        while self.bytes > RECENT_BYTES
+            && let Some((_, oldest)) = self.entries.pop_front()
+        {
+            self.bytes -= oldest.len();
+        }
+    }
+
+    pub(crate) fn get(&self, index: u64) -> Option<&Bytes> {
+        let at = self.entries.partition_point(|(i, _)| *i < index);
+        self.entries
+            .get(at)
+            .filter(|(i, _)| *i == index)
+            .map(|(_, payload)| payload)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_payloads_are_kept_and_no_more() {
+        let mut recent = Recent::default();
+        let payload = Bytes::from(vec![0; 1 << 20]);
+        for index in [3, 4, 7, 8, 9, 10] {
+            recent.push(index, &payload);
+        }
+        assert_eq!(recent.get(4), None);
+        assert_eq!(recent.get(6), None);
+        assert!(recent.get(7).is_some() && recent.get(10).is_some());
+        assert_eq!(recent.bytes, 4 << 20);
+    }
+}

@@ -1,0 +1,368 @@
+//! What sessions and a queue's leader say to each other, on one node and between nodes.
+//!
+//! Between nodes these are rkyv archives, which nodes of earlier releases read by their layout. So
+//! no struct gets another field, and a new variant comes last, is no larger than the largest there
+//! is (else it is boxed), and is sent only from its level on. The golden tests hold them to that.
+
+// rkyv's derive makes public archived twins that cannot be given docs.
+#![allow(missing_docs)]
+
+use crate::mark::Reason;
+use bytes::Bytes;
+use rkyv::with::Skip;
+use rkyv::{Archive, Deserialize, Serialize};
+use warren_model::{ConsumerId, QueueId, SessionId, Settlement, ShardId, Subscription, Terms};
+
+/// From a session to a queue owner's lane. Everything a session sends to one lane arrives in order.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub enum ToOwner {
+    Publish(Batch),
+    Shard(ShardBatch),
+    Settle(Settlements),
+    Consumer(ConsumerCall),
+    Ask(Question),
+    /// The session is over.
+    SessionGone(SessionId),
+}
+
+impl ToOwner {
+    /// The session that it comes from.
+    pub fn session(&self) -> SessionId {
+        match self {
+            Self::Publish(Batch { session, .. })
+            | Self::Shard(ShardBatch { session, .. })
+            | Self::Settle(Settlements { session, .. })
+            | Self::Ask(Question { session, .. })
+            | Self::SessionGone(session) => *session,
+            Self::Consumer(call) => call.consumer.session,
+        }
+    }
+
+    /// The newest of the queues that the routing table must know for it.
+    pub fn newest_queue(&self) -> Option<QueueId> {
+        let of_items = |items: &[Item]| items.iter().map(|item| item.queue).max();
+        match self {
+            Self::Publish(batch) => of_items(&batch.items),
+            Self::Shard(batch) => {
+                of_items(&batch.items).max(batch.settled.iter().map(|s| s.queue).max())
+            }
+            Self::Ask(question) => Some(question.queue),
+            Self::Consumer(call) => Some(call.queue),
+            Self::Settle(_) | Self::SessionGone(_) => None,
+        }
+    }
+}
+
+/// Publishes of one session for queues of one lane that are not replicated.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Batch {
+    pub session: SessionId,
+    /// Number of the batch within the session; its outcome names it.
+    pub number: u64,
+    pub items: Vec<Item>,
+    /// The records.
+    #[rkyv(with = Skip)]
+    pub block: Bytes,
+}
+
+/// What a session publishes to and settles in queues of one shard.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct ShardBatch {
+    pub shard: ShardId,
+    pub session: SessionId,
+    /// Counts the session's batches for this shard, from 1 on, without gaps: so a leader knows what it has, and what it lacks.
+    pub number: u64,
+    pub items: Vec<Item>,
+    pub settled: Vec<Settled>,
+    /// The records.
+    #[rkyv(with = Skip)]
+    pub block: Bytes,
+}
+
+/// One message for one queue.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct Item {
+    pub queue: QueueId,
+    pub offset: u32,
+    pub len: u32,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Settlements {
+    pub session: SessionId,
+    pub items: Vec<Settled>,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct Settled {
+    pub queue: QueueId,
+    pub consumer: u32,
+    pub position: u64,
+    pub settlement: Settlement,
+}
+
+/// Something about a consumer that needs no answer.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct ConsumerCall {
+    pub consumer: ConsumerId,
+    pub queue: QueueId,
+    pub call: Call,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Call {
+    Credit(u32),
+    Grant(u32),
+    ByLeave(bool),
+    Release,
+}
+
+/// A request that is answered with [`ToSession::Answer`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Question {
+    pub session: SessionId,
+    pub id: u64,
+    pub queue: QueueId,
+    pub ask: Ask,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub enum Ask {
+    Count,
+    Consume {
+        consumer: u32,
+        subscription: Subscription,
+        tag: Vec<u8>,
+    },
+    /// A consumer (or, without subscription, what stands for a channel's gets) that another leader or link has served comes back, with what it holds.
+    Reattach {
+        consumer: u32,
+        subscription: Option<Subscription>,
+        holds: Vec<u64>,
+    },
+    Cancel {
+        consumer: u32,
+    },
+    Get {
+        consumer: u32,
+        no_ack: bool,
+    },
+    Purge,
+    /// The queue's owner checks the conditions and sees to the deletion, also when the session ends meanwhile. Nothing slips in before it is applied.
+    Delete {
+        if_unused: bool,
+        if_empty: bool,
+        /// Who asks for it, and from where, for the audit log.
+        user: String,
+        peer: String,
+    },
+    /// Answered when all that the session sent before is dealt with, and the deletions that it led to are done. Of no queue.
+    Fence,
+    /// The terms of the consumer that the session asks for next. Nobody awaits its answer. From level 3 on.
+    Terms {
+        consumer: u32,
+        terms: Terms,
+    },
+    /// From level 3 on.
+    Operate(Box<Operation>),
+}
+
+impl Ask {
+    /// The consumer or getter that it attaches to the queue.
+    pub fn consumer(&self) -> Option<u32> {
+        match self {
+            Ask::Consume { consumer, .. }
+            | Ask::Reattach { consumer, .. }
+            | Ask::Get { consumer, .. }
+            | Ask::Terms { consumer, .. } => Some(*consumer),
+            Ask::Count
+            | Ask::Cancel { .. }
+            | Ask::Purge
+            | Ask::Delete { .. }
+            | Ask::Fence
+            | Ask::Operate(_) => None,
+        }
+    }
+
+    /// The answer if its queue is not in the routing table any more.
+    pub fn answer_of_deleted_queue(&self) -> Answer {
+        match self {
+            Ask::Cancel { .. } | Ask::Fence | Ask::Terms { .. } => Answer::Done,
+            // Other nodes may route to it yet: the session asks the log.
+            Ask::Delete { .. } => Answer::NotHere,
+            Ask::Count
+            | Ask::Consume { .. }
+            | Ask::Reattach { .. }
+            | Ask::Get { .. }
+            | Ask::Purge
+            | Ask::Operate(_) => Answer::Refused {
+                code: 404,
+                text: "the queue was deleted meanwhile".into(),
+            },
+        }
+    }
+
+    /// Whether the answer depends on who consumes from the queue and holds its messages.
+    pub fn depends_on_consumers(&self, auto_delete: bool) -> bool {
+        match self {
+            Ask::Count | Ask::Consume { .. } | Ask::Get { .. } | Ask::Purge | Ask::Operate(_) => {
+                true
+            }
+            Ask::Delete {
+                if_unused,
+                if_empty,
+                ..
+            } => *if_unused || *if_empty,
+            Ask::Cancel { .. } => auto_delete,
+            Ask::Reattach { .. } | Ask::Fence | Ask::Terms { .. } => false,
+        }
+    }
+
+    /// Whether whoever asks is told so when nobody answers in time. Who comes back or ends something waits for as long as the queue is there.
+    pub fn must_be_answered(&self) -> bool {
+        match self {
+            Ask::Count
+            | Ask::Get { .. }
+            | Ask::Purge
+            | Ask::Consume { .. }
+            | Ask::Delete { .. }
+            | Ask::Operate(_) => true,
+            Ask::Reattach { .. } | Ask::Cancel { .. } | Ask::Fence | Ask::Terms { .. } => false,
+        }
+    }
+}
+
+/// From a lane to a session.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub enum ToSession {
+    Deliveries(Deliveries),
+    /// A batch is dealt with; the numbered items were refused.
+    Published {
+        /// Of the batches for this shard; `None`: of those for lanes.
+        shard: Option<ShardId>,
+        number: u64,
+        refused: Vec<u32>,
+    },
+    Answer {
+        id: u64,
+        answer: Answer,
+    },
+    /// A consumer that needs leave has messages.
+    AskLeave {
+        consumer: u32,
+    },
+    GiveBack {
+        consumer: u32,
+        unused: u32,
+    },
+    Cancelled {
+        consumer: u32,
+    },
+    /// A consumer is its queue's single active one, or waits to be. From level 3 on.
+    Activity {
+        consumer: u32,
+        active: bool,
+    },
+    /// A consumer is cancelled, and does not hold these positions any more. From level 3 on.
+    TimedOut {
+        consumer: u32,
+        positions: Vec<u64>,
+        timeout_ms: u64,
+    },
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Default, Debug)]
+pub struct Deliveries {
+    /// Term in which the shard's leader sends them; 0 from queues that are not replicated.
+    pub term: u64,
+    pub items: Vec<DeliveryItem>,
+    /// What the items' block numbers stand for.
+    #[rkyv(with = Skip)]
+    pub blocks: Vec<Bytes>,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct DeliveryItem {
+    pub position: u64,
+    pub consumer: u32,
+    pub block: u32,
+    pub offset: u32,
+    pub len: u32,
+    pub redelivered: bool,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub enum Answer {
+    Done,
+    Counts {
+        messages: u64,
+        consumers: u32,
+    },
+    Counted(u64),
+    Empty,
+    Got {
+        remaining: u64,
+        deliveries: Deliveries,
+    },
+    Refused {
+        code: u16,
+        text: String,
+    },
+    /// The queue is not with this node (any more): resolve its owner anew.
+    NotHere,
+    /// A consumer is attached again, and does not hold these positions, though it says so.
+    Attached {
+        lost: Vec<u64>,
+    },
+    /// Messages, and the position that the queue's next one will get. From level 3 on.
+    Found {
+        messages: Vec<Found>,
+        next: u64,
+    },
+}
+
+/// What an operator asks of a queue. From level 3 on.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub enum Operation {
+    /// Deliveries wait, or go on. Answer: [`Answer::Done`].
+    Pause(bool),
+    /// Copies of messages `before` a position, fewer than `count` if they are large.
+    /// Answer: [`Answer::Found`].
+    Look {
+        shelf: Shelf,
+        behind: Option<Cursor>,
+        before: u64,
+        count: u32,
+    },
+    /// Messages go, as far as they are still on the shelf. Answer: [`Answer::Counted`].
+    Remove { shelf: Shelf, positions: Vec<u64> },
+    /// Parked messages become ready. Answer: [`Answer::Counted`].
+    Unpark { positions: Vec<u64> },
+}
+
+/// The messages of a queue that an operator means.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Shelf {
+    Ready,
+    Parked,
+}
+
+/// A message's place in the order of its shelf.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Cursor {
+    pub(crate) rank: i16,
+    pub(crate) due_ms: u64,
+    pub position: u64,
+}
+
+/// A message that a look has found.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Found {
+    pub cursor: Cursor,
+    pub redelivered: bool,
+    /// How long it has been on its shelf.
+    pub age_ms: u64,
+    /// Why it is parked, if it is.
+    pub reason: Option<Reason>,
+    pub record: Vec<u8>,
+}

@@ -1,0 +1,187 @@
+//! Holds the stored forms and those between nodes to their bytes: a form that is released never
+//! changes. `golden.txt` has one line for each; a new form gets a new line.
+
+use crate::calls::*;
+use crate::entry::{Builder, Span};
+use crate::mark::{Mark, Reason, State};
+use crate::refusals::Refused;
+use crate::shard::Shard;
+use crate::testing::{Draft, plain};
+use bytes::Bytes;
+use rkyv::rancor::Error;
+use warren_model::{
+    ConsumerId, Incarnation, NodeId, QueueId, SessionId, Settlement, ShardId, Subscription, Terms,
+};
+
+const QUEUE: QueueId = QueueId(7);
+const SESSION: SessionId = SessionId {
+    node: NodeId(1),
+    incarnation: Incarnation(2),
+    number: 3,
+};
+
+fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
+    let record = Draft {
+        priority: Some(4),
+        ..plain(1).living(9).with("x-delay", 5)
+    }
+    .record();
+    let items = [(QUEUE, 0, record.len() as u32); 3].into_iter();
+    let span = |position| Span {
+        queue: QUEUE,
+        position,
+        count: 1,
+    };
+    let (mut entry, mut shard) = (Builder::default(), Shard::default());
+    let mut apply = |entry: Bytes| {
+        shard.apply(1, &entry, &mut |_| ()).unwrap();
+        (
+            entry.to_vec(),
+            shard.queue(QUEUE).unwrap().encode(),
+            shard.refusals().encode(),
+        )
+    };
+    entry.batch(SESSION, 1, items.clone(), &[span(2)], &record);
+    entry.settled(&span(1));
+    entry.returned(QUEUE, 3);
+    entry.delivered_to(QUEUE, 4);
+    let (first_entry, first_index, _) = apply(entry.take());
+    entry.time(1000);
+    entry.refused(SESSION, &Refused::new(2, &[3, 4]));
+    entry.batch(SESSION, 2, items, &[], &record);
+    entry.marked(
+        &span(3),
+        &Mark {
+            state: State::Parked(Reason::Maxlen),
+            at: 5,
+            returns: 2,
+            failures: 1,
+        },
+    );
+    entry.paused(QUEUE, true);
+    entry.active(
+        QUEUE,
+        ConsumerId {
+            session: SESSION,
+            number: 4,
+        },
+    );
+    let (third_entry, third_index, refusals) = apply(entry.take());
+    vec![
+        ("entry-1", first_entry),
+        ("index-1", first_index),
+        ("entry-3", third_entry),
+        ("index-3", third_index),
+        ("refusals-3", refusals),
+        ("stored-3", crate::stored::value(record.into(), 1000).into()),
+    ]
+}
+
+fn calls() -> Vec<(&'static str, Vec<u8>)> {
+    let (session, queue, consumer) = (SESSION, QUEUE, 4);
+    let to_owner = |call: ToOwner| rkyv::to_bytes::<Error>(&call).unwrap().to_vec();
+    let to_session = |event: ToSession| rkyv::to_bytes::<Error>(&event).unwrap().to_vec();
+    let ask = |ask| {
+        to_owner(ToOwner::Ask(Question {
+            session,
+            id: 5,
+            queue,
+            ask,
+        }))
+    };
+    let batch = ShardBatch {
+        shard: ShardId(6),
+        session,
+        number: 5,
+        items: vec![Item {
+            queue,
+            offset: 8,
+            len: 9,
+        }],
+        settled: vec![Settled {
+            queue,
+            consumer,
+            position: 10,
+            settlement: Settlement::Requeue,
+        }],
+        block: Bytes::new(),
+    };
+    let subscription = Some(Subscription {
+        no_ack: true,
+        exclusive: false,
+        prefetch: 8,
+        by_leave: true,
+    });
+    let items = vec![DeliveryItem {
+        position: 10,
+        consumer,
+        block: 0,
+        offset: 8,
+        len: 9,
+        redelivered: true,
+    }];
+    let answer = Answer::Got {
+        remaining: 6,
+        deliveries: Deliveries {
+            term: 2,
+            items,
+            blocks: Vec::new(),
+        },
+    };
+    let terms = Terms {
+        priority: -1,
+        timeout_ms: Some(9),
+        no_ack: true,
+    };
+    let remove = Operation::Remove {
+        shelf: Shelf::Parked,
+        positions: vec![10],
+    };
+    vec![
+        ("batch-1", to_owner(ToOwner::Shard(batch))),
+        (
+            "reattach-1",
+            ask(Ask::Reattach {
+                consumer,
+                subscription,
+                holds: vec![10],
+            }),
+        ),
+        ("fence-1", ask(Ask::Fence)),
+        ("got-1", to_session(ToSession::Answer { id: 5, answer })),
+        ("cancelled-1", to_session(ToSession::Cancelled { consumer })),
+        ("terms-3", ask(Ask::Terms { consumer, terms })),
+        ("remove-3", ask(Ask::Operate(remove.into()))),
+        (
+            "timed-out-3",
+            to_session(ToSession::TimedOut {
+                consumer,
+                positions: vec![10],
+                timeout_ms: 9,
+            }),
+        ),
+    ]
+}
+
+#[test]
+fn forms_keep_their_bytes() {
+    let hex = |bytes: Vec<u8>| {
+        bytes
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<String>()
+    };
+    let forms = stored_forms().into_iter().chain(calls());
+    let now: String = forms
+        .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
+        .collect();
+    assert!(now == include_str!("golden.txt"), "they are now:\n{now}");
+}
+
+#[test]
+fn calls_are_as_large_as_the_first_release_reads_them() {
+    assert_eq!(
+        (size_of::<ArchivedToOwner>(), size_of::<ArchivedToSession>()),
+        (62, 34)
+    );
+}

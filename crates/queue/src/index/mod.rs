@@ -1,0 +1,476 @@
+//! One replicated queue's messages by position: where each lies in the shard's log, and which are still there. No contents.
+//!
+//! Every replica keeps it. Neighbouring messages that came in one entry are one extent, and so are some thousands in the state store, so that cost and memory follow entries
+//! while messages are in the log, which is bounded, and hardly anything behind it.
+//! Invariants: extents are in order and do not overlap; the first one has a message left; positions grow by one with each arrival and are never used again.
+//! Cost: O(1) amortised for an arrival's run and for settling in order, O(log extents) for settling anywhere.
+
+mod extent;
+mod form;
+
+pub use extent::{Extent, Location, Traits};
+
+use crate::mark::Mark;
+use std::collections::{BTreeMap, VecDeque};
+use warren_model::ConsumerId;
+
+/// Positions of a queue start here: 0 is no position.
+pub(crate) const FIRST: u64 = 1;
+/// The position that says of a queue that all of it, now and later, may have been delivered.
+pub const IN_USE: u64 = u64::MAX;
+/// The same of a queue that has had gets, and no consumer.
+pub const GOT_FROM: u64 = u64::MAX - 1;
+/// Extents that may be dead in the middle before they are cleared away.
+const DEAD_MAX: usize = 64;
+
+/// A queue's index.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Index {
+    extents: VecDeque<Extent>,
+    next: u64,
+    live: u64,
+    bytes: u64,
+    dead: usize,
+    marks: BTreeMap<u64, Mark>,
+    delivered_to: u64,
+    expiring_to: u64,
+    paused: bool,
+    active: Option<ConsumerId>,
+    /// An entry of level 3 has changed it.
+    second_form: bool,
+    /// Changed since this was last taken by [`Index::take_dirty`].
+    dirty: bool,
+}
+
+impl Default for Index {
+    fn default() -> Self {
+        Self {
+            extents: VecDeque::new(),
+            next: FIRST,
+            live: 0,
+            bytes: 0,
+            dead: 0,
+            marks: BTreeMap::new(),
+            delivered_to: 0,
+            expiring_to: 0,
+            paused: false,
+            active: None,
+            second_form: false,
+            dirty: true,
+        }
+    }
+}
+
+impl Index {
+    /// Messages that are there, whoever holds them.
+    pub fn live(&self) -> u64 {
+        self.live
+    }
+
+    /// Their record bytes; approximately, while an extent is partly gone.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The position that the next message will get.
+    pub fn next(&self) -> u64 {
+        self.next
+    }
+
+    /// Position of the first message that may be there.
+    pub fn first(&self) -> u64 {
+        self.extents
+            .front()
+            .map_or(self.next, |e| e.first + u64::from(e.prefix))
+    }
+
+    /// Messages before this position may have been delivered before; [`IN_USE`] and [`GOT_FROM`]: any.
+    pub fn delivered_to(&self) -> u64 {
+        self.delivered_to
+    }
+
+    /// Whether its leader may deliver without saying so first: the log says that messages may have been delivered.
+    pub fn is_in_use(&self) -> bool {
+        self.delivered_to >= GOT_FROM
+    }
+
+    /// How often the message at `position` was put back.
+    pub fn returns(&self, position: u64) -> u32 {
+        self.marks.get(&position).map_or(0, |mark| mark.returns)
+    }
+
+    /// The marks of messages that have one, by position.
+    pub fn marks(&self) -> &BTreeMap<u64, Mark> {
+        &self.marks
+    }
+
+    /// Messages from this position on have no expiration of their own.
+    pub fn expiring_to(&self) -> u64 {
+        self.expiring_to
+    }
+
+    /// Whether an operator has paused the queue.
+    pub fn is_paused(&self) -> bool {
+        self.paused
+    }
+
+    /// The single active consumer that was chosen last.
+    pub fn active(&self) -> Option<ConsumerId> {
+        self.active
+    }
+
+    /// Oldest entry of the log that a message lies in.
+    pub fn oldest_entry(&self) -> Option<u64> {
+        self.extents
+            .iter()
+            .filter(|e| e.live > 0)
+            .find_map(|e| match e.location {
+                Location::Entry { index, .. } => Some(index),
+                Location::Stored => None,
+            })
+    }
+
+    /// Whether it has changed since this was last asked.
+    pub fn take_dirty(&mut self) -> bool {
+        std::mem::take(&mut self.dirty)
+    }
+
+    /// A run of messages arrives; returns the first one's position.
+    #[inline]
+    pub fn arrive(&mut self, count: u32, bytes: u64, location: Location) -> u64 {
+        let first = self.next;
+        self.dirty = true;
+        self.next += u64::from(count);
+        self.live += u64::from(count);
+        self.bytes += bytes;
+        self.extents
+            .push_back(Extent::new(first, count, bytes, location));
+        first
+    }
+
+    /// Describes the run that has just arrived. `expiring`: one of it has an expiration.
+    pub fn describe_arrival(&mut self, traits: Traits, expiring: bool) {
+        self.second_form = true;
+        if expiring {
+            self.expiring_to = self.next;
+        }
+        if let Some(extent) = self.extents.back_mut() {
+            extent.traits = traits;
+        }
+    }
+
+    /// Messages are settled: removes those of `position..position + count` that are there, and returns how many that were.
+    pub fn settle(&mut self, position: u64, count: u32) -> u32 {
+        let end = position.saturating_add(u64::from(count));
+        let mut at = self.extents.partition_point(|e| e.end() <= position);
+        let mut removed = 0;
+        while let Some(extent) = self.extents.get_mut(at)
+            && extent.first < end
+        {
+            let from = position.saturating_sub(extent.first) as u32;
+            let until = (end - extent.first).min(u64::from(extent.count)) as u32;
+            let live = extent.live;
+            let gone = extent.remove(from, until);
+            if gone > 0 {
+                // Shares of what is left, so that nothing is left with the last message.
+                let share = extent.bytes * u64::from(gone) / u64::from(live);
+                extent.bytes -= share;
+                self.bytes -= share;
+                self.dead += usize::from(extent.live == 0);
+            }
+            removed += gone;
+            at += 1;
+        }
+        if removed > 0 {
+            self.dirty = true;
+            self.live -= u64::from(removed);
+            self.trim();
+            if !self.marks.is_empty() {
+                self.marks
+                    .extract_if(position..end, |_, _| true)
+                    .for_each(drop);
+            }
+        }
+        removed
+    }
+
+    fn trim(&mut self) {
+        while self.extents.front().is_some_and(|e| e.live == 0) {
+            self.extents.pop_front();
+            self.dead -= 1;
+        }
+        if self.dead > DEAD_MAX && self.dead * 2 > self.extents.len() {
+            self.extents.retain(|e| e.live > 0);
+            self.dead = 0;
+        }
+    }
+
+    /// A message was put back. One that is not there is passed over.
+    pub fn put_back(&mut self, position: u64) {
+        if self.find(position).is_some() {
+            let mark = self.marks.entry(position).or_default();
+            mark.returns = mark.returns.saturating_add(1);
+            self.dirty = true;
+        }
+    }
+
+    /// Gives the messages of `position..position + count` that are there this mark.
+    pub fn mark(&mut self, position: u64, count: u32, mark: Mark) {
+        (self.dirty, self.second_form) = (true, true);
+        let end = position.saturating_add(u64::from(count)).min(self.next);
+        for position in position.max(self.first())..end {
+            if self.find(position).is_some() {
+                self.marks.insert(position, mark);
+            }
+        }
+    }
+
+    /// An operator pauses the queue, or lets it go on.
+    pub fn set_paused(&mut self, paused: bool) {
+        (self.dirty, self.second_form, self.paused) = (true, true, paused);
+    }
+
+    /// The queue has another single active consumer.
+    pub fn set_active(&mut self, consumer: ConsumerId) {
+        (self.dirty, self.second_form, self.active) = (true, true, Some(consumer));
+    }
+
+    /// Messages before `position` may have been delivered.
+    pub fn set_delivered_to(&mut self, position: u64) {
+        self.dirty |= self.delivered_to != position;
+        self.delivered_to = position;
+    }
+
+    /// The extent and number within it of a message that is there.
+    pub fn find(&self, position: u64) -> Option<(&Extent, u32)> {
+        let at = self.extents.partition_point(|e| e.end() <= position);
+        let extent = self.extents.get(at)?;
+        let n = u32::try_from(position.checked_sub(extent.first)?).ok()?;
+        extent.has(n).then_some((extent, n))
+    }
+
+    /// Extents that have positions from `position` on, in order.
+    pub fn extents_from(&self, position: u64) -> impl Iterator<Item = &Extent> {
+        let at = self.extents.partition_point(|e| e.end() <= position);
+        self.extents.range(at..).filter(|e| e.live > 0)
+    }
+
+    /// How many messages are there from `position` on.
+    #[cfg(test)]
+    fn live_from(&self, position: u64) -> u64 {
+        if position >= self.next {
+            return 0;
+        }
+        let live = |extent: &Extent| {
+            if extent.first >= position {
+                return u64::from(extent.live);
+            }
+            let from = (position - extent.first) as u32;
+            (from..extent.count).filter(|n| extent.has(*n)).count() as u64
+        };
+        self.extents_from(position).map(live).sum()
+    }
+
+    /// Messages of entries up to `index` lie in the state store from now on. Returns their extents as they were.
+    pub fn moved_to_store(&mut self, through: u64) -> Vec<Extent> {
+        let mut moved = Vec::new();
+        for extent in self.extents.iter_mut().filter(|e| e.live > 0) {
+            match extent.location {
+                Location::Entry { index, .. } if index <= through => {
+                    moved.push(extent.clone());
+                    extent.location = Location::Stored;
+                }
+                Location::Entry { .. } => break,
+                Location::Stored => {}
+            }
+        }
+        if !moved.is_empty() {
+            self.dirty = true;
+            self.merge_stored();
+        }
+        moved
+    }
+
+    /// Makes neighbouring extents in the store one: a long queue that was published message by message has no extent for each.
+    fn merge_stored(&mut self) {
+        let mut merged: VecDeque<Extent> = VecDeque::new();
+        for extent in self.extents.drain(..).filter(|e| e.live > 0) {
+            match merged.back_mut() {
+                Some(last) if last.takes(&extent) => last.append(&extent),
+                Some(_) | None => merged.push_back(extent),
+            }
+        }
+        self.dead = 0;
+        self.extents = merged;
+    }
+
+    /// Whether a message lies in the state store.
+    pub fn has_stored(&self) -> bool {
+        self.extents
+            .iter()
+            .any(|e| e.live > 0 && e.location == Location::Stored)
+    }
+
+    /// The index as a replica has it that keeps all messages in its state store.
+    pub fn all_stored(&self) -> Self {
+        let mut index = self.clone();
+        for extent in &mut index.extents {
+            extent.location = Location::Stored;
+        }
+        index.merge_stored();
+        index
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    fn at(index: u64) -> Location {
+        Location::Entry {
+            index,
+            items_at: 1,
+            block_at: 2,
+        }
+    }
+
+    /// What is there, as a plain set.
+    fn positions(index: &Index) -> BTreeSet<u64> {
+        let mut positions = BTreeSet::new();
+        for extent in index.extents_from(0) {
+            extent.each_run(|run, _| positions.extend(run));
+        }
+        positions
+    }
+
+    #[test]
+    fn agrees_with_a_plain_set_whatever_is_settled() {
+        let mut random = 0x1234_5678_9abc_def1u64;
+        let mut next = |below: u64| {
+            random ^= random << 13;
+            random ^= random >> 7;
+            random ^= random << 17;
+            random % below
+        };
+        for _ in 0..200 {
+            let (mut index, mut model, mut entry) = (Index::default(), BTreeSet::new(), 0);
+            for _ in 0..200 {
+                match next(6) {
+                    0 | 1 => {
+                        let count = next(200) as u32 + 1;
+                        entry += 1;
+                        let first = index.arrive(count, u64::from(count) * 10, at(entry));
+                        model.extend(first..first + u64::from(count));
+                    }
+                    2 => {
+                        let (first, count) = (index.first(), next(300) as u32);
+                        let expected: Vec<u64> = model
+                            .range(first..first + u64::from(count))
+                            .copied()
+                            .collect();
+                        assert_eq!(index.settle(first, count) as usize, expected.len());
+                        model.retain(|p| !expected.contains(p));
+                    }
+                    3 => {
+                        // Whatever is moved, and however often.
+                        let through = next(entry + 1);
+                        index.moved_to_store(through);
+                    }
+                    _ => {
+                        let (first, count) = (next(index.next() + 5), next(20) as u32);
+                        let expected: Vec<u64> = model
+                            .range(first..first + u64::from(count))
+                            .copied()
+                            .collect();
+                        assert_eq!(index.settle(first, count) as usize, expected.len());
+                        model.retain(|p| !expected.contains(p));
+                    }
+                }
+                assert_eq!(index.live() as usize, model.len());
+                assert_eq!(
+                    model.first().copied().unwrap_or(index.next()),
+                    index.first()
+                );
+            }
+            let from = next(index.next() + 2);
+            assert_eq!(index.live_from(from) as usize, model.range(from..).count());
+            assert_eq!(positions(&index), model);
+            assert_eq!(model.is_empty(), index.bytes() == 0);
+            assert_eq!(positions(&index.all_stored()), model);
+            let back = Index::decode(&index.encode()).unwrap();
+            assert_eq!(positions(&back), model);
+            assert_eq!(
+                (back.next(), back.live(), back.bytes(), back.oldest_entry()),
+                (
+                    index.next(),
+                    index.live(),
+                    index.bytes(),
+                    index.oldest_entry()
+                )
+            );
+        }
+    }
+
+    #[test]
+    fn messages_that_stay_do_not_pin_those_that_went() {
+        let mut index = Index::default();
+        let first = index.arrive(1, 1, at(1));
+        for entry in 2..10_000 {
+            let position = index.arrive(3, 30, at(entry));
+            index.settle(position, 3);
+        }
+        assert_eq!((index.live(), index.first()), (1, first));
+        assert!(index.extents.len() < 200, "{}", index.extents.len());
+    }
+
+    #[test]
+    fn a_long_queue_that_came_message_by_message_has_few_extents_in_the_store() {
+        let mut index = Index::default();
+        for entry in 1..=100_000 {
+            index.arrive(1, 10, at(entry));
+        }
+        index.settle(50_000, 7);
+        assert_eq!(index.moved_to_store(99_990).len(), 99_990 - 7);
+        assert!(index.extents.len() < 50, "{}", index.extents.len());
+        assert_eq!((index.live(), index.bytes()), (99_993, 999_930));
+        assert!(index.find(49_999).is_some() && index.find(50_003).is_none());
+        assert_eq!(index.oldest_entry(), Some(99_991));
+        assert_eq!(
+            Index::decode(&index.encode()).map(|i| i.live()),
+            Some(99_993)
+        );
+    }
+
+    #[test]
+    fn returns_are_counted_while_the_message_is_there() {
+        let mut index = Index::default();
+        let first = index.arrive(2, 2, at(1));
+        index.put_back(first);
+        index.put_back(first);
+        index.put_back(first + 9);
+        assert_eq!((index.returns(first), index.returns(first + 9)), (2, 0));
+        let back = Index::decode(&index.encode()).unwrap();
+        assert_eq!(back.returns(first), 2);
+        index.settle(first, 1);
+        assert_eq!(index.returns(first), 0);
+    }
+
+    #[test]
+    fn damaged_bytes_are_refused_and_never_a_panic() {
+        let mut index = Index::default();
+        index.arrive(100, 2, at(1));
+        index.arrive(100, 2, at(2));
+        index.settle(50, 3);
+        index.put_back(7);
+        let bytes = index.encode();
+        for end in 0..bytes.len() {
+            assert_ne!(Index::decode(&bytes[..end]).as_ref(), Some(&index));
+        }
+        for at in 0..bytes.len() {
+            let mut bad = bytes.clone();
+            bad[at] ^= 0x80;
+            let _ = Index::decode(&bad);
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Deletions that a queue's leader sees to: those that sessions ask for, those of auto-delete
+//! queues that have lost their last consumer, and those of queues that have expired.
+//!
+//! Flow: the queue is closed to publishes, the conditions are checked, and the caller proposes the
+//! [`Deletion`]. When that is applied, the leader hears of it with everybody else
+//! ([`Leader::deleted`]). If it comes to nothing, the queue is opened again ([`Leader::not_deleted`]).
+//! Invariant: a closed queue has a deletion under way that opens it or ends it, whoever asked for it
+//! and may be gone by now.
+
+use super::{Definition, Leader, Turn};
+use crate::calls::{Answer, Ask, Question};
+use crate::mark::after;
+use warren_model::{QueueId, SessionId};
+
+/// How soon an expired queue looks again whether its rules are known to be the newest.
+const STALE_RULES_PAUSE_MS: u64 = 500;
+
+/// A deletion to propose to the routing table's log.
+#[derive(Debug)]
+pub struct Deletion {
+    /// The queue.
+    pub queue: QueueId,
+    /// Its names.
+    pub definition: Definition,
+    /// Why it goes.
+    pub purpose: Purpose,
+    /// The question, by session and id, that is answered with its end.
+    pub awaited: Option<(SessionId, u64)>,
+}
+
+/// Why a queue is deleted.
+#[derive(Debug)]
+pub enum Purpose {
+    /// It has expired or lost its last consumer: with this session, whose next fence waits for it.
+    Unused(Option<SessionId>),
+    /// A client asks for it.
+    Asked {
+        /// Its user.
+        user: String,
+        /// Its address.
+        peer: String,
+        /// The ready messages that go with the queue.
+        messages: u64,
+    },
+}
+
+impl Leader {
+    /// A queue is gone from the table.
+    pub fn deleted(&mut self, id: QueueId, turn: &mut Turn<'_>) {
+        self.with(id, turn, |served, around| served.queue.delete(around));
+        let served = self.queues.remove(&id);
+        if let Some(term) = &mut self.term {
+            term.intake.may_resume = true;
+            let is_coming =
+                |served: &super::Served| served.is_asked_for || served.queue.expects_messages();
+            if turn.state.queue(id).is_some() || served.as_deref().is_some_and(is_coming) {
+                term.proposals.urgently().dropped(id);
+            }
+        }
+        let Some(served) = served else { return };
+        self.memory_bytes -= served.memory_bytes;
+        if let Some(wake_ms) = served.wake_ms {
+            self.wakes.remove(&(wake_ms, id));
+        }
+        for (
+            _,
+            Question {
+                session, id, ask, ..
+            },
+        ) in served.waiting
+        {
+            turn.out
+                .outbox
+                .answer(session, id, ask.answer_of_deleted_queue());
+        }
+    }
+
+    /// A deletion has come to nothing. `try_again`: it was that of an unused queue, and lacked only
+    /// a majority. Nobody else would.
+    pub fn not_deleted(&mut self, id: QueueId, try_again: bool, turn: &mut Turn<'_>) {
+        self.reopen(id, turn);
+        if try_again {
+            self.delete_if_unused(id, turn);
+        }
+    }
+
+    fn reopen(&mut self, id: QueueId, turn: &mut Turn<'_>) {
+        self.with(id, turn, |served, _| {
+            served.deletions = served.deletions.saturating_sub(1)
+        });
+        if let Some(term) = &mut self.term {
+            term.intake.may_resume = true;
+        }
+    }
+
+    /// Deletes a queue that was closed for this question, if it may be.
+    pub(super) fn delete_asked(&mut self, question: Question, turn: &mut Turn<'_>) {
+        let Question {
+            session,
+            id,
+            queue,
+            ask,
+        } = question;
+        let (
+            Ask::Delete {
+                if_unused,
+                if_empty,
+                user,
+                peer,
+            },
+            Some(served),
+        ) = (ask, self.queues.get(&queue))
+        else {
+            // Deleted meanwhile, and other nodes may route to it yet: the session asks the log.
+            return turn.out.outbox.answer(session, id, Answer::NotHere);
+        };
+        // Messages that consumers hold do not count, as in RabbitMQ.
+        let messages = served.queue.counts().ready;
+        if if_unused && served.has_consumers() {
+            turn.out
+                .outbox
+                .answer(session, id, served.refusal(406, "in use"));
+        } else if if_empty && messages > 0 {
+            turn.out
+                .outbox
+                .answer(session, id, served.refusal(406, "not empty"));
+        } else {
+            // This node may be lost before it can answer: nobody else will know what was there.
+            turn.out.outbox.answer(session, id, served.counted());
+            self.propose(
+                queue,
+                Purpose::Asked {
+                    user,
+                    peer,
+                    messages,
+                },
+                Some((session, id)),
+                turn,
+            );
+        }
+        self.reopen(queue, turn);
+    }
+
+    /// A queue that has had consumers goes, if it is an auto-delete queue and has none now.
+    pub(super) fn delete_if_unused(&mut self, id: QueueId, turn: &mut Turn<'_>) {
+        if turn.world.definition(id).is_some_and(|d| d.auto_delete)
+            && self.open(id, turn)
+            && !self.queues[&id].has_consumers()
+        {
+            self.delete_unused(id, None, None, turn);
+        }
+    }
+
+    /// A queue has lost its last consumer, `with` a session or by a cancel that is `awaited`.
+    pub(super) fn delete_unused(
+        &mut self,
+        id: QueueId,
+        with: Option<SessionId>,
+        awaited: Option<(SessionId, u64)>,
+        turn: &mut Turn<'_>,
+    ) {
+        if self
+            .queues
+            .get(&id)
+            .is_some_and(|served| served.definition.auto_delete)
+        {
+            if self.delivers() {
+                return self.propose(id, Purpose::Unused(with), awaited, turn);
+            }
+            // Its consumers may be on their way back to this leader, or with another one by now.
+            if let Some(term) = &mut self.term {
+                term.doubtful.insert(id);
+            }
+        }
+        if let Some((session, id)) = awaited {
+            turn.out.outbox.answer(session, id, Answer::Done);
+        }
+    }
+
+    /// Deletes a queue that has been unused for as long as its rules allow, once its dead letters
+    /// have arrived. Returns when it will have been.
+    pub(super) fn delete_if_expired(&mut self, id: QueueId, turn: &mut Turn<'_>) -> Option<u64> {
+        let (delivers, now_ms) = (self.delivers(), turn.now.wall_ms);
+        let served = self.queues.get_mut(&id)?;
+        let end_ms = after(served.used_ms, served.queue.rules().expires_ms?);
+        let has_work = served.queue.dying() > 0 || served.queue.is_busy();
+        if !delivers || has_work || served.has_consumers() || served.deletions > 0 {
+            return None;
+        }
+        if now_ms < end_ms {
+            return Some(end_ms);
+        }
+        if !turn.now.table_is_current {
+            return Some(now_ms + STALE_RULES_PAUSE_MS);
+        }
+        // A deletion that fails is not tried again at once.
+        served.used_ms = now_ms;
+        self.propose(id, Purpose::Unused(None), None, turn);
+        None
+    }
+
+    fn propose(
+        &mut self,
+        queue: QueueId,
+        purpose: Purpose,
+        awaited: Option<(SessionId, u64)>,
+        turn: &mut Turn<'_>,
+    ) {
+        if let Some(served) = self.queues.get_mut(&queue) {
+            served.deletions += 1;
+            let definition = served.definition.clone();
+            turn.out.deletions.push(Deletion {
+                queue,
+                definition,
+                purpose,
+                awaited,
+            });
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! One turn's events for sessions, gathered so that each session gets its own in one piece.
+
+use crate::calls::{Answer, Deliveries, DeliveryItem, ToSession};
+use crate::queue::Delivery;
+use std::collections::BTreeMap;
+use warren_model::{ConsumerId, SessionId};
+
+/// Outgoing events by session, each in order.
+#[derive(Debug, Default)]
+pub struct Outbox {
+    sessions: BTreeMap<SessionId, Vec<ToSession>>,
+    /// The session of the latest event, and its events: deliveries come in long runs for one.
+    current: Option<(SessionId, Vec<ToSession>)>,
+}
+
+impl Outbox {
+    #[inline]
+    pub(super) fn events(&mut self, session: SessionId) -> &mut Vec<ToSession> {
+        if let Some((other, events)) = self.current.take_if(|(current, _)| *current != session) {
+            self.sessions.insert(other, events);
+        }
+        let earlier = || (session, self.sessions.remove(&session).unwrap_or_default());
+        &mut self.current.get_or_insert_with(earlier).1
+    }
+
+    pub(super) fn push(&mut self, session: SessionId, event: ToSession) {
+        self.events(session).push(event);
+    }
+
+    /// Answers a session's question.
+    pub fn answer(&mut self, session: SessionId, id: u64, answer: Answer) {
+        self.push(session, ToSession::Answer { id, answer });
+    }
+
+    /// A delivery by the leader of this term.
+    #[inline]
+    pub(super) fn deliver(&mut self, term: u64, to: ConsumerId, delivery: &Delivery<'_>) {
+        let events = self.events(to.session);
+        if !matches!(events.last(), Some(ToSession::Deliveries(last)) if last.term == term) {
+            events.push(ToSession::Deliveries(Deliveries::of_term(term)));
+        }
+        if let Some(ToSession::Deliveries(deliveries)) = events.last_mut() {
+            deliveries.push(to.number, delivery);
+        }
+    }
+
+    /// Takes everything, by session.
+    pub fn take(&mut self) -> BTreeMap<SessionId, Vec<ToSession>> {
+        let mut all = std::mem::take(&mut self.sessions);
+        all.extend(self.current.take());
+        all
+    }
+}
+
+impl Deliveries {
+    pub(super) fn of_term(term: u64) -> Self {
+        Self {
+            term,
+            ..Self::default()
+        }
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, consumer: u32, delivery: &Delivery<'_>) {
+        // One reference to a block for a run of messages from it, not one a message.
+        let last = self.blocks.last();
+        if last.is_none_or(|last| last.as_ptr_range() != delivery.block.as_ptr_range()) {
+            self.blocks.push(delivery.block.clone());
+        }
+        self.items.push(DeliveryItem {
+            position: delivery.position,
+            consumer,
+            block: self.blocks.len() as u32 - 1,
+            offset: delivery.offset,
+            len: delivery.len,
+            redelivered: delivery.redelivered,
+        });
+    }
+}

@@ -1,0 +1,278 @@
+//! Questions of sessions: gets, consumers, counts, purges, deletions, and operators' operations.
+//!
+//! Invariants: a change of a queue is answered when it is applied, since another leader may come
+//! before that. An answer that depends on consumers waits until the leader delivers: until all
+//! sessions have come back it knows only some of them, and while no majority backs it, another
+//! leader may know better.
+
+use super::proposals::Due;
+use super::served::Served;
+use super::surroundings::Surroundings;
+use super::{Leader, Turn};
+use crate::calls::{Answer, Ask, Operation, Question, ToSession};
+use crate::index::{GOT_FROM, IN_USE, Index};
+use crate::queue::{Context, Service};
+use std::time::Duration;
+use warren_model::{ConsumerId, QueueId, SessionId, Subscription, planted};
+
+/// How long a question may wait for its queue: a little less than its session waits.
+pub const WAIT_MAX: Duration = Duration::from_secs(9);
+/// How long a count waits for a queue that is busy with messages that are to die.
+const COUNT_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// When a question is answered.
+enum Answered {
+    Now(Answer),
+    /// The outbox has the answer, or there is none.
+    Already,
+    WhenApplied(Answer),
+    /// It has cancelled the last consumer: when the queue is gone, if it goes with that.
+    WhenUnused,
+    /// By the deletion that it asks for.
+    WhenDeleted,
+}
+
+impl Leader {
+    /// A question about one of this leader's queues.
+    pub fn ask(&mut self, question: Question, turn: &mut Turn<'_>) {
+        let (session, id) = (question.session, question.queue);
+        if !self.open(id, turn) {
+            let answer = question.ask.answer_of_deleted_queue();
+            return turn.out.outbox.answer(session, question.id, answer);
+        }
+        if question.ask.consumer().is_some() {
+            self.sessions.entry(session).or_default().insert(id);
+        }
+        let asked = match question.ask {
+            Ask::Consume { .. }
+            | Ask::Reattach {
+                subscription: Some(_),
+                ..
+            } => IN_USE,
+            Ask::Get { .. } | Ask::Reattach { .. } => GOT_FROM,
+            Ask::Count
+            | Ask::Cancel { .. }
+            | Ask::Purge
+            | Ask::Delete { .. }
+            | Ask::Fence
+            | Ask::Terms { .. }
+            | Ask::Operate(_) => 0,
+        };
+        if let Some(term) = &mut self.term
+            && turn.state.queue(id).map_or(0, Index::delivered_to) < asked
+        {
+            term.proposals.urgently().delivered_to(id, asked);
+        }
+        self.with(id, turn, |served, _| {
+            served.is_asked_for |= asked > 0;
+            // A session that is not sure whether it was heard asks again.
+            served
+                .waiting
+                .retain(|(_, q)| (q.session, q.id) != (session, question.id));
+        });
+        self.consider(turn.now.steady, question, turn);
+    }
+
+    /// Asks a queue again what has had to wait.
+    pub(super) fn ask_again(&mut self, id: QueueId, turn: &mut Turn<'_>) {
+        let is_served = |served: &&mut Box<Served>| served.queue.service() != Service::Suspended;
+        let Some(served) = self.queues.get_mut(&id).filter(is_served) else {
+            return;
+        };
+        for (since, question) in std::mem::take(&mut served.waiting) {
+            // Else its session has refused it, or is about to: it must not take effect now.
+            if !question.ask.must_be_answered() || turn.now.steady < since + WAIT_MAX {
+                self.consider(since, question, turn);
+            }
+        }
+    }
+
+    fn consider(&mut self, since: Duration, question: Question, turn: &mut Turn<'_>) {
+        let (session, id, queue) = (question.session, question.id, question.queue);
+        let waited = turn.now.steady.saturating_sub(since);
+        let answered = self.with(queue, turn, |served, around| {
+            if served.may_answer(&question.ask, waited, around) {
+                return served.answer(&question, around);
+            }
+            served.waiting.push((since, question.clone()));
+            Answered::Already
+        });
+        match answered.unwrap_or(Answered::Now(Answer::NotHere)) {
+            Answered::Now(answer) => turn.out.outbox.answer(session, id, answer),
+            Answered::Already => {}
+            Answered::WhenApplied(answer) => {
+                self.when_applied(Due::Answer(session, id, answer), turn)
+            }
+            Answered::WhenUnused => self.delete_unused(queue, None, Some((session, id)), turn),
+            // Messages on their way through the log count, too.
+            Answered::WhenDeleted => self.when_applied(Due::Deletion(question), turn),
+        }
+    }
+}
+
+impl Served {
+    fn may_answer(&mut self, ask: &Ask, waited: Duration, around: &mut Surroundings<'_>) -> bool {
+        let is_get = matches!(ask, Ask::Get { .. });
+        if !ask.depends_on_consumers(self.definition.auto_delete) {
+            return true;
+        }
+        match self.queue.service() {
+            Service::Suspended => return planted!(AnswersTooEarly),
+            Service::Unused if is_get => return false,
+            Service::Unused | Service::Full => {}
+        }
+        if !self.queue.is_busy() {
+            self.queue.catch_up(around);
+        }
+        let is_patient = is_get || (*ask == Ask::Count && waited < COUNT_WAIT_MAX);
+        !(self.queue.is_busy() && is_patient)
+    }
+
+    fn answer(&mut self, question: &Question, around: &mut Surroundings<'_>) -> Answered {
+        let session = question.session;
+        let id = |number: &u32| ConsumerId {
+            session,
+            number: *number,
+        };
+        if matches!(
+            question.ask,
+            Ask::Count | Ask::Get { .. } | Ask::Consume { .. }
+        ) {
+            self.used_ms = around.now_ms();
+        }
+        match &question.ask {
+            Ask::Count => Answered::Now(self.counted()),
+            Ask::Terms { consumer, terms } => {
+                self.terms.insert(id(consumer), *terms);
+                Answered::Already
+            }
+            Ask::Consume {
+                consumer,
+                subscription,
+                ..
+            } => self.attach(question, id(consumer), Some(*subscription), None, around),
+            Ask::Reattach {
+                consumer,
+                subscription,
+                holds,
+            } => {
+                let holds = if planted!(HoldsIgnored) {
+                    &[]
+                } else {
+                    &holds[..]
+                };
+                self.attach(question, id(consumer), *subscription, Some(holds), around)
+            }
+            Ask::Cancel { consumer } if self.queue.cancel(id(consumer)) => Answered::WhenUnused,
+            Ask::Cancel { .. } | Ask::Fence => Answered::Now(Answer::Done),
+            Ask::Get { consumer, no_ack } => Answered::Now(self.get(id(consumer), *no_ack, around)),
+            Ask::Purge => Answered::WhenApplied(Answer::Counted(self.queue.purge())),
+            Ask::Delete { .. } => {
+                self.deletions += 1;
+                Answered::WhenDeleted
+            }
+            Ask::Operate(operation) => self.operate(operation, around),
+        }
+    }
+
+    pub(super) fn counted(&self) -> Answer {
+        let counts = self.queue.counts();
+        Answer::Counts {
+            messages: counts.ready,
+            consumers: counts.consumers,
+        }
+    }
+
+    /// A consumer comes, or comes back with the messages that it `holds`.
+    fn attach(
+        &mut self,
+        question: &Question,
+        consumer: ConsumerId,
+        subscription: Option<Subscription>,
+        holds: Option<&[u64]>,
+        around: &mut Surroundings<'_>,
+    ) -> Answered {
+        let terms = self.terms.remove(&consumer).unwrap_or_default();
+        // The answer goes before the first delivery.
+        around
+            .outbox()
+            .answer(consumer.session, question.id, Answer::Done);
+        let at = around.outbox().events(consumer.session).len() - 1;
+        let attached = match (subscription, holds) {
+            (Some(subscription), None) => self
+                .queue
+                .consume(consumer, subscription, terms, around)
+                .map(|()| Answer::Done),
+            (_, holds) => (self.queue.reattach(
+                consumer,
+                subscription,
+                terms,
+                holds.unwrap_or_default(),
+                around,
+            ))
+            .map(|lost| Answer::Attached { lost }),
+        };
+        let (id, answer) = (
+            question.id,
+            attached.unwrap_or_else(|_| self.refusal(403, "in exclusive use")),
+        );
+        around.outbox().events(consumer.session)[at] = ToSession::Answer { id, answer };
+        Answered::Already
+    }
+
+    fn get(&mut self, id: ConsumerId, no_ack: bool, around: &mut Surroundings<'_>) -> Answer {
+        if self.queue.rules().quorum && self.queue.rules().single_active_consumer {
+            let why = "basic.get operations are not supported by quorum queues with single active consumer";
+            let text = format!("cannot obtain access to locked {}. {why}", self.text());
+            return Answer::Refused { code: 405, text };
+        }
+        match around.catch(|around| self.queue.get(id, no_ack, around)) {
+            Some(deliveries) => Answer::Got {
+                remaining: self.queue.counts().ready,
+                deliveries,
+            },
+            None => Answer::Empty,
+        }
+    }
+
+    fn operate(&mut self, operation: &Operation, around: &mut Surroundings<'_>) -> Answered {
+        let queue = &mut self.queue;
+        Answered::WhenApplied(match operation {
+            Operation::Look {
+                shelf,
+                behind,
+                before,
+                count,
+            } => {
+                let messages = queue.look(*shelf, (*behind, *before), *count, around);
+                return Answered::Now(Answer::Found {
+                    messages,
+                    next: queue.next(),
+                });
+            }
+            Operation::Pause(paused) => {
+                queue.set_paused(*paused);
+                Answer::Done
+            }
+            Operation::Remove { shelf, positions } => {
+                Answer::Counted(queue.remove_from(*shelf, positions, around))
+            }
+            Operation::Unpark { positions } => Answer::Counted(queue.unpark(positions, around)),
+        })
+    }
+
+    /// These consumers and getters are gone, or will ask anew: nothing is done for them later.
+    pub(super) fn withdraw(&mut self, is_gone: impl Fn(ConsumerId) -> bool) {
+        self.terms.retain(|id, _| !is_gone(*id));
+        self.waiting.retain(|(_, Question { session, ask, .. })| {
+            let session = *session;
+            !ask.consumer()
+                .is_some_and(|number| is_gone(ConsumerId { session, number }))
+        });
+    }
+
+    /// Whether a session has a consumer or getter here, or is about to.
+    pub(super) fn knows(&self, session: SessionId) -> bool {
+        self.queue.knows(session) || self.waiting.iter().any(|(_, q)| q.session == session)
+    }
+}

@@ -1,0 +1,83 @@
+//! Everything that a leader is given beside a call's own arguments, and what it gives back.
+
+use super::{Deletion, Outbox};
+use crate::queue::DeadLetter;
+use crate::shard::Shard;
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
+use warren_model::{NodeId, QueueId, Rules};
+
+/// One call's view of the world.
+pub struct Turn<'a> {
+    /// The time.
+    pub now: Now,
+    /// The shard's replicated state; an empty one for queues that are not replicated.
+    pub state: &'a Shard,
+    /// The routing table and the disk.
+    pub world: &'a dyn World,
+    /// Takes what comes of the call.
+    pub out: &'a mut Output,
+}
+
+/// The time, and how the cluster is at that time.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Now {
+    /// Since some start, never set back: for the leader's own waits.
+    pub steady: Duration,
+    /// Milliseconds since the Unix epoch: for the times that the log has, and other leaders read.
+    pub wall_ms: u64,
+    /// The cluster has come to the level at which queues have rules, and entries times and marks.
+    pub has_rules: bool,
+    /// This node's table is known to be the newest.
+    pub table_is_current: bool,
+}
+
+/// Answers a leader's questions at once.
+pub trait World {
+    /// A queue of this leader's, as the routing table has it.
+    fn definition(&self, queue: QueueId) -> Option<Definition>;
+    /// The payload of an applied entry of the shard's log.
+    fn entry(&self, index: u64) -> Option<Bytes>;
+    /// A message's value in the state store, see [`crate::stored`].
+    fn stored(&self, queue: QueueId, position: u64) -> Option<Bytes>;
+    /// Whether a node is this one, or linked with it.
+    fn is_linked(&self, node: NodeId) -> bool;
+}
+
+/// A queue as the routing table has it.
+#[derive(Clone, Debug)]
+pub struct Definition {
+    /// Its virtual host.
+    pub vhost: Arc<str>,
+    /// Its name.
+    pub name: Arc<str>,
+    /// It is deleted when its last consumer goes.
+    pub auto_delete: bool,
+    /// Its rules.
+    pub rules: Arc<Rules>,
+}
+
+/// What the caller is to do for leaders.
+#[derive(Debug, Default)]
+pub struct Output {
+    /// Events to send to sessions.
+    pub outbox: Outbox,
+    /// Messages to carry to dead-letter exchanges; see [`super::Leader::forwarded`].
+    pub dead_letters: Vec<DeadLetters>,
+    /// Deletions to propose; see [`super::Leader::not_deleted`].
+    pub deletions: Vec<Deletion>,
+    /// The log has all that was to be said before a hand-over.
+    pub may_hand_over: bool,
+}
+
+/// Dead letters of one queue, in order.
+#[derive(Debug)]
+pub struct DeadLetters {
+    /// The queue.
+    pub queue: QueueId,
+    /// Its name and its rules, which say where they go.
+    pub definition: Definition,
+    /// The messages.
+    pub letters: Vec<DeadLetter>,
+}

@@ -1,0 +1,446 @@
+//! A queue's consumers: who may take the next message.
+//!
+//! Flow: `able` is the round of consumers that can take a message, by priority and then in turn; a consumer leaves the round when it runs out of
+//! credit, prefetch or leave, and comes back when it gets more.
+//! Invariant: `Consumer::in_round` says whether it stands in `able`.
+
+use super::holdings::Holdings;
+use super::{ConsumeError, Sink};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use warren_model::{ConsumerId, Credit, SessionId, Subscription, Terms, planted};
+
+/// A consumer and what it may take.
+#[derive(Debug)]
+pub(super) struct Consumer {
+    pub(super) id: ConsumerId,
+    pub(super) subscription: Subscription,
+    pub(super) terms: Terms,
+    pub(super) holdings: Holdings,
+    /// Counts the queue's consumers: the lower, the longer it is there.
+    arrival: u64,
+    /// It waits for its turn as the single active consumer.
+    standby: bool,
+    /// Its session was told that it is the single active consumer, or that it is not.
+    told_active: Option<bool>,
+    /// May go below zero by one message: a message larger than the window must pass, too.
+    credit: i64,
+    leave: u32,
+    asked: bool,
+    in_round: bool,
+    /// Still subscribed; a cancelled consumer and a getter stay listed while they hold messages.
+    subscribed: bool,
+    /// Its session's link is broken. It takes nothing until it is attached again: what it was given before it says what it holds, it would be given twice.
+    away: bool,
+}
+
+impl Consumer {
+    fn able(&self) -> bool {
+        self.subscribed
+            && !self.away
+            && !self.standby
+            && self.credit > 0
+            && (!self.subscription.by_leave || self.leave > 0)
+            && self.below_prefetch()
+    }
+
+    fn below_prefetch(&self) -> bool {
+        self.subscription.no_ack
+            || self.subscription.prefetch == 0
+            || self.holdings.len() < self.subscription.prefetch
+    }
+
+    fn waits_for_leave(&self) -> bool {
+        self.subscribed
+            && !self.away
+            && !self.standby
+            && self.subscription.by_leave
+            && self.leave == 0
+            && !self.asked
+            && self.credit > 0
+            && self.below_prefetch()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Consumers {
+    /// By index; freed indexes are used again.
+    list: Vec<Option<Consumer>>,
+    free: Vec<u32>,
+    index: BTreeMap<ConsumerId, u32>,
+    /// Priority and index, the highest priority first.
+    able: VecDeque<(i32, u32)>,
+    subscribed: u32,
+    by_leave: u32,
+    exclusive: bool,
+    arrivals: u64,
+    /// The single active consumer, which may be gone by now.
+    pub(super) active: Option<ConsumerId>,
+    /// Consumers have come or gone since it was chosen, or a better one waits.
+    election_due: bool,
+}
+
+impl Consumers {
+    /// Subscribed consumers.
+    pub(super) fn len(&self) -> u32 {
+        self.subscribed
+    }
+
+    pub(super) fn get(&self, index: u32) -> &Consumer {
+        match &self.list[index as usize] {
+            Some(consumer) => consumer,
+            None => unreachable!("index {index} comes from the round of listed consumers"),
+        }
+    }
+
+    pub(super) fn get_mut(&mut self, index: u32) -> Option<&mut Consumer> {
+        self.list.get_mut(index as usize).and_then(Option::as_mut)
+    }
+
+    pub(super) fn index_of(&self, id: ConsumerId) -> Option<u32> {
+        self.index.get(&id).copied()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Consumer> {
+        self.index
+            .values()
+            .filter_map(|&i| self.list[i as usize].as_ref())
+            .filter(|c| c.subscribed)
+    }
+
+    pub(super) fn ids(&self) -> Vec<ConsumerId> {
+        self.iter().map(|c| c.id).collect()
+    }
+
+    pub(super) fn add(
+        &mut self,
+        id: ConsumerId,
+        subscription: Subscription,
+        terms: Terms,
+        single_active: bool,
+    ) -> Result<(), ConsumeError> {
+        if self.exclusive || (subscription.exclusive && (self.subscribed > 0 || single_active)) {
+            return Err(ConsumeError::ExclusiveUse);
+        }
+        if self.index.contains_key(&id) {
+            return Err(ConsumeError::Duplicate);
+        }
+        let index = self.insert(id, subscription, true);
+        if let Some(consumer) = self.get_mut(index) {
+            (consumer.terms, consumer.standby) = (terms, single_active);
+        }
+        self.election_due = true;
+        self.subscribed += 1;
+        self.by_leave += u32::from(subscription.by_leave);
+        self.exclusive = subscription.exclusive;
+        self.enter_round(index);
+        Ok(())
+    }
+
+    /// Consumers and getters, whether they are subscribed or only hold messages.
+    pub(super) fn holders(&mut self) -> impl Iterator<Item = &mut Consumer> {
+        self.list.iter_mut().flatten()
+    }
+
+    /// How many messages of `len` record bytes consumers would take at once.
+    pub(super) fn room(&self, len: u32) -> u64 {
+        let able = self.able.iter().map(|(_, index)| self.get(*index));
+        let room = |consumer: &Consumer| {
+            let by_credit = (consumer.credit as u64).div_ceil(Credit::cost(len) as u64);
+            match consumer.subscription.prefetch {
+                0 => by_credit,
+                prefetch => by_credit.min(prefetch.saturating_sub(consumer.holdings.len()).into()),
+            }
+        };
+        able.filter(|consumer| consumer.able()).map(room).sum()
+    }
+
+    /// Sees to it that one consumer is active, and returns it if it is a new one. `preemptive`:
+    /// a consumer of a higher priority takes over, once the active one holds nothing.
+    pub(super) fn elect(&mut self, preemptive: bool, sink: &mut impl Sink) -> Option<ConsumerId> {
+        if !self.election_due {
+            return None;
+        }
+        let best = self
+            .iter()
+            .max_by_key(|c| (c.terms.priority, Reverse(c.arrival)))?;
+        // A leader may have delivered to a consumer and died before the log had its name.
+        let incumbent = (self
+            .iter()
+            .filter(|c| c.holdings.len() > 0 || Some(c.id) == self.active))
+        .max_by_key(|c| (c.holdings.len() > 0, Some(c.id) == self.active))
+        .unwrap_or(best);
+        let yields = preemptive && best.terms.priority > incumbent.terms.priority;
+        let drains = yields && incumbent.holdings.len() > 0;
+        let chosen = if yields && !drains {
+            best.id
+        } else {
+            incumbent.id
+        };
+        self.election_due = drains;
+        for index in 0..self.list.len() as u32 {
+            let Some(consumer) = self.get_mut(index).filter(|c| c.subscribed) else {
+                continue;
+            };
+            let is_active = consumer.id == chosen;
+            consumer.standby = (drains || !is_active) && !planted!(AllConsumersActive);
+            if consumer.told_active.replace(is_active) != Some(is_active) {
+                sink.activity(consumer.id, is_active);
+            }
+            self.enter_round(index);
+        }
+        (self.active.replace(chosen) != Some(chosen)).then_some(chosen)
+    }
+
+    /// The consumer, or what stands for its gets.
+    pub(super) fn holder_at(&mut self, id: ConsumerId) -> u32 {
+        match self.index_of(id) {
+            Some(index) => index,
+            None => self.insert(
+                id,
+                Subscription {
+                    no_ack: false,
+                    exclusive: false,
+                    prefetch: 0,
+                    by_leave: false,
+                },
+                false,
+            ),
+        }
+    }
+
+    fn insert(&mut self, id: ConsumerId, subscription: Subscription, subscribed: bool) -> u32 {
+        self.arrivals += 1;
+        let consumer = Consumer {
+            id,
+            subscription,
+            terms: Terms::default(),
+            holdings: Holdings::default(),
+            arrival: self.arrivals,
+            standby: false,
+            told_active: None,
+            credit: i64::from(Credit::WINDOW.bytes),
+            leave: 0,
+            asked: false,
+            in_round: false,
+            subscribed,
+            away: false,
+        };
+        let index = match self.free.pop() {
+            Some(index) => {
+                self.list[index as usize] = Some(consumer);
+                index
+            }
+            None => {
+                self.list.push(Some(consumer));
+                self.list.len() as u32 - 1
+            }
+        };
+        self.index.insert(id, index);
+        index
+    }
+
+    /// Takes a consumer out of service; true if it was in service.
+    pub(super) fn cancel(&mut self, id: ConsumerId) -> bool {
+        let Some(index) = self.index_of(id) else {
+            return false;
+        };
+        let Some(consumer) = self.get_mut(index) else {
+            return false;
+        };
+        if !consumer.subscribed {
+            return false;
+        }
+        consumer.subscribed = false;
+        let subscription = consumer.subscription;
+        self.subscribed -= 1;
+        self.election_due = true;
+        self.by_leave -= u32::from(subscription.by_leave);
+        if subscription.exclusive {
+            self.exclusive = false;
+        }
+        self.forget_if_idle(index);
+        true
+    }
+
+    fn forget_if_idle(&mut self, index: u32) {
+        let Some(consumer) = self.get_mut(index) else {
+            return;
+        };
+        if consumer.subscribed || consumer.holdings.len() > 0 {
+            return;
+        }
+        let (id, in_round) = (consumer.id, consumer.in_round);
+        if in_round {
+            self.able.retain(|&(_, i)| i != index);
+        }
+        self.index.remove(&id);
+        self.list[index as usize] = None;
+        self.free.push(index);
+    }
+
+    /// See [`super::Queue::session_away`].
+    pub(super) fn session_away(&mut self, session: SessionId) {
+        for id in self.of_session(session) {
+            if let Some(index) = self.index_of(id)
+                && let Some(consumer) = self.get_mut(index)
+            {
+                consumer.away = true;
+            }
+        }
+    }
+
+    /// Whether its session's link is broken, and it has not come back.
+    pub(super) fn is_away(&self, id: ConsumerId) -> bool {
+        let index = self.index_of(id);
+        index.is_some_and(|index| self.get(index).away)
+    }
+
+    pub(super) fn of_session(&self, session: SessionId) -> Vec<ConsumerId> {
+        let range = ConsumerId { session, number: 0 }..=ConsumerId {
+            session,
+            number: u32::MAX,
+        };
+        self.index.range(range).map(|(id, _)| *id).collect()
+    }
+
+    /// Removes a consumer or getter and returns its messages, which the caller puts back at once.
+    pub(super) fn remove(&mut self, id: ConsumerId) -> Option<Holdings> {
+        self.cancel(id);
+        let index = self.index_of(id)?;
+        let holdings = std::mem::take(&mut self.get_mut(index)?.holdings);
+        self.forget_if_idle(index);
+        Some(holdings)
+    }
+
+    /// The consumer whose turn it is.
+    #[inline]
+    pub(super) fn next_able(&mut self) -> Option<u32> {
+        loop {
+            let (_, index) = *self.able.front()?;
+            if let Some(consumer) = self.get_mut(index) {
+                if consumer.able() {
+                    return Some(index);
+                }
+                consumer.in_round = false;
+            }
+            self.able.pop_front();
+        }
+    }
+
+    /// The consumer whose turn it was has got a message of `len` record bytes.
+    #[inline]
+    pub(super) fn charge(&mut self, index: u32, len: u32) {
+        if let Some(consumer) = self.get_mut(index) {
+            consumer.credit -= Credit::cost(len);
+            consumer.leave -= u32::from(consumer.subscription.by_leave);
+        }
+        if self.able.len() > 1
+            && let Some((priority, index)) = self.able.pop_front()
+        {
+            self.line_up(priority, index);
+        }
+    }
+
+    fn enter_round(&mut self, index: u32) {
+        if let Some(consumer) = self.get_mut(index)
+            && !consumer.in_round
+            && consumer.able()
+        {
+            consumer.in_round = true;
+            let priority = consumer.terms.priority;
+            self.line_up(priority, index);
+        }
+    }
+
+    /// Puts a consumer behind those of its priority.
+    #[inline]
+    fn line_up(&mut self, priority: i32, index: u32) {
+        if self.able.back().is_none_or(|(last, _)| *last >= priority) {
+            return self.able.push_back((priority, index));
+        }
+        let at = self.able.partition_point(|(other, _)| *other >= priority);
+        self.able.insert(at, (priority, index));
+    }
+
+    /// True if the consumer can now take messages, or could ask for leave.
+    pub(super) fn add_credit(&mut self, id: ConsumerId, credit: Credit) -> bool {
+        let Some(index) = self.index_of(id) else {
+            return false;
+        };
+        if let Some(consumer) = self.get_mut(index) {
+            let window = i64::from(Credit::WINDOW.bytes);
+            consumer.credit = (consumer.credit + i64::from(credit.bytes)).min(window);
+        }
+        self.enter_round(index);
+        true
+    }
+
+    /// False if there is no such consumer, so that the leave must go back.
+    pub(super) fn grant(&mut self, id: ConsumerId, count: u32) -> bool {
+        let Some(index) = self.index_of(id) else {
+            return false;
+        };
+        let Some(consumer) = self.get_mut(index) else {
+            return false;
+        };
+        if !consumer.subscribed || !consumer.subscription.by_leave {
+            return false;
+        }
+        consumer.leave += count;
+        consumer.asked = false;
+        self.enter_round(index);
+        true
+    }
+
+    /// Gives back leave that could not be used at once, so that another consumer of the channel may have it.
+    pub(super) fn give_back(&mut self, id: ConsumerId, sink: &mut impl Sink) {
+        if let Some(consumer) = self.index_of(id).and_then(|i| self.get_mut(i)) {
+            let unused = std::mem::take(&mut consumer.leave);
+            if unused > 0 {
+                sink.give_back(id, unused);
+            }
+        }
+    }
+
+    pub(super) fn any_waits_for_leave(&self) -> bool {
+        self.by_leave > 0
+    }
+
+    /// Asks for leave for every consumer that could use some and has not asked yet.
+    pub(super) fn ask(&mut self, sink: &mut impl Sink) {
+        for consumer in self.list.iter_mut().flatten() {
+            if consumer.waits_for_leave() {
+                consumer.asked = true;
+                sink.ask(consumer.id);
+            }
+        }
+    }
+
+    pub(super) fn set_by_leave(&mut self, id: ConsumerId, by_leave: bool) {
+        let Some(index) = self.index_of(id) else {
+            return;
+        };
+        let Some(consumer) = self.get_mut(index) else {
+            return;
+        };
+        if !consumer.subscribed || consumer.subscription.by_leave == by_leave {
+            return;
+        }
+        consumer.subscription.by_leave = by_leave;
+        consumer.leave = 0;
+        consumer.asked = false;
+        if by_leave {
+            self.by_leave += 1;
+        } else {
+            self.by_leave -= 1;
+        }
+        self.enter_round(index);
+    }
+
+    /// The holder may hold fewer messages than before.
+    pub(super) fn relieved(&mut self, index: u32) {
+        self.enter_round(index);
+        self.forget_if_idle(index);
+    }
+}

@@ -1,0 +1,253 @@
+//! Messages die: they are dropped, go to the dead-letter exchange, or are parked.
+//!
+//! Flow: [`Queue::die`] marks a message as dying. Once the log has that, no leader delivers it any
+//! more, and it is sent on. It leaves the queue when its targets have it ([`Queue::forwarded`]). A
+//! new leader sends again what it finds dying, so a dead letter arrives at least once.
+
+use super::{Context, Queue};
+use crate::mark::{Mark, Reason, State};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use warren_model::planted;
+use warren_model::rules::Strategy;
+
+/// Parked messages of one queue at most; then the oldest is dropped.
+pub const PARKED_MAX: usize = 100_000;
+/// Their record bytes at most, in a queue that is not replicated and so has them in memory.
+const PARKED_BYTES_MAX: u64 = 16 << 20;
+/// Record bytes of one queue's dead letters that are under way at once.
+const WINDOW_BYTES: u64 = 2 << 20;
+/// The same as the queue is deleted, and cannot send the rest later.
+const LAST_WINDOW_BYTES: u64 = 64 << 20;
+/// What a dead letter costs beside its record.
+const LETTER_COST: u32 = 256;
+
+/// A message for the dead-letter exchange, as it lay in its queue.
+#[derive(Clone, Debug)]
+pub struct DeadLetter {
+    /// Its position.
+    pub position: u64,
+    /// Why it died.
+    pub reason: Reason,
+    /// Its record.
+    pub record: Bytes,
+}
+
+/// What became of a dead letter.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fate {
+    /// Its targets have it.
+    Taken,
+    /// It goes nowhere, as the cycle rule or the strategy at-most-once has it.
+    Dropped,
+    /// The exchange is missing, or leads nowhere.
+    Unroutable,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Parked {
+    pub(super) reason: Reason,
+    pub(super) since_ms: u64,
+    /// Record bytes in memory.
+    bytes: u32,
+}
+
+/// A queue's dying and parked messages.
+#[derive(Debug, Default)]
+pub(super) struct Dead {
+    /// Dying messages, whether the log has that yet or not.
+    dying: u64,
+    /// Number and position of the latest death. Neighbours share a number, and an entry's bytes.
+    latest: (u64, u64),
+    /// Runs that are to be sent, by number and end: start and reason.
+    unsent: BTreeMap<(u64, u64), (u64, Reason)>,
+    /// Reason and cost, by position.
+    under_way: BTreeMap<u64, (Reason, u32)>,
+    under_way_bytes: u64,
+    pub(super) parked: BTreeMap<u64, Parked>,
+    parked_bytes: u64,
+}
+
+impl Dead {
+    pub(super) fn restore_dying(&mut self, position: u64, number: u64, reason: Reason) {
+        self.dying += 1;
+        self.latest.0 = self.latest.0.max(number + 1);
+        self.may_send(position..position + 1, number, reason);
+    }
+
+    pub(super) fn restore_parked(&mut self, position: u64, since_ms: u64, reason: Reason) {
+        self.parked.insert(
+            position,
+            Parked {
+                reason,
+                since_ms,
+                bytes: 0,
+            },
+        );
+    }
+
+    fn may_send(&mut self, positions: Range<u64>, number: u64, reason: Reason) {
+        self.unsent
+            .insert((number, positions.end), (positions.start, reason));
+    }
+
+    fn next_unsent(&self) -> Option<(u64, Reason)> {
+        self.unsent.first_key_value().map(|(_, next)| *next)
+    }
+
+    fn pop_unsent(&mut self) {
+        if let Some(mut run) = self.unsent.first_entry() {
+            run.get_mut().0 += 1;
+            if run.get().0 == run.key().1 {
+                run.remove();
+            }
+        }
+    }
+
+    /// False if the message is not parked.
+    pub(super) fn unpark(&mut self, position: u64) -> bool {
+        let parked = self.parked.remove(&position);
+        self.parked_bytes -= parked.map_or(0, |parked| u64::from(parked.bytes));
+        parked.is_some()
+    }
+}
+
+impl Queue {
+    pub(super) fn dead(&mut self) -> &mut Dead {
+        self.dead.get_or_insert_default()
+    }
+
+    /// Messages on their way to the dead-letter exchange.
+    pub(crate) fn dying(&self) -> u64 {
+        self.dead.as_ref().map_or(0, |dead| dead.dying)
+    }
+
+    /// A message that is in no other state dies. Unless the rules are known to be the newest, it
+    /// is kept until they are: they may name a dead-letter exchange by now.
+    pub(super) fn die(&mut self, position: u64, reason: Reason, rules_are_current: bool) {
+        if self.rules.dead_letters.is_none() && rules_are_current && reason != Reason::DeliveryLimit
+        {
+            return self.drop_dead(position);
+        }
+        self.marks.remove(&position);
+        let is_replicated = self.replicated.is_some();
+        let dead = self.dead();
+        let number = dead.latest.0 + u64::from(position != dead.latest.1 + 1);
+        (dead.latest, dead.dying) = ((number, position), dead.dying + 1);
+        if !is_replicated {
+            dead.may_send(position..position + 1, number, reason);
+        }
+        self.log_mark(
+            position,
+            Mark::default().standing(State::Dying(reason), number),
+        );
+    }
+
+    fn drop_dead(&mut self, position: u64) {
+        self.flow.drop += 1;
+        self.remove(position);
+    }
+
+    /// The log has applied a mark that this queue gave.
+    pub(crate) fn marked(&mut self, positions: Range<u64>, mark: Mark) {
+        if let State::Dying(reason) = mark.state {
+            self.dead().may_send(positions, mark.at, reason);
+        }
+    }
+
+    pub(super) fn send_dead_letters(&mut self, context: &mut impl Context) {
+        self.send_within(WINDOW_BYTES, context);
+    }
+
+    fn send_within(&mut self, window_bytes: u64, context: &mut impl Context) {
+        while let Some(dead) = self
+            .dead
+            .as_ref()
+            .filter(|d| d.under_way_bytes < window_bytes)
+            && let Some((position, reason)) = dead.next_unsent()
+        {
+            if self.rules.dead_letters.is_none() {
+                self.dead().pop_unsent();
+                let parks = reason == Reason::DeliveryLimit;
+                self.bury(position, reason, parks, context.now_ms());
+                continue;
+            }
+            let Some(record) = self.see(position, context).and(self.records.get(position)) else {
+                return;
+            };
+            let cost = record.len.saturating_add(LETTER_COST);
+            let record = record.block.slice_ref(record.bytes());
+            let dead = self.dead();
+            dead.pop_unsent();
+            dead.under_way.insert(position, (reason, cost));
+            dead.under_way_bytes += u64::from(cost);
+            self.put_away(position);
+            context.dead_letter(DeadLetter {
+                position,
+                reason,
+                record,
+            });
+            if planted!(DeadLetterSettledEarly) {
+                self.forwarded(position, Fate::Taken, context.now_ms());
+            }
+        }
+    }
+
+    /// A dead letter has come to the end of its way.
+    pub(crate) fn forwarded(&mut self, position: u64, fate: Fate, now_ms: u64) {
+        let dead = self.dead();
+        let Some((reason, cost)) = dead.under_way.remove(&position) else {
+            return;
+        };
+        dead.under_way_bytes -= u64::from(cost);
+        if fate == Fate::Taken {
+            dead.dying -= 1;
+            self.flow.dead_letter += 1;
+            return self.remove(position);
+        }
+        let parks = fate == Fate::Unroutable && self.rules.strategy() != Some(Strategy::AtMostOnce);
+        self.bury(position, reason, parks, now_ms);
+    }
+
+    /// A dying message has nowhere to go.
+    fn bury(&mut self, position: u64, reason: Reason, parks: bool, since_ms: u64) {
+        self.dead().dying -= 1;
+        if !parks {
+            return self.drop_dead(position);
+        }
+        self.put_away(position);
+        self.log_mark(
+            position,
+            Mark::default().standing(State::Parked(reason), since_ms),
+        );
+        let bytes = self.records.get(position).map_or(0, |record| record.len);
+        let dead = self.dead();
+        dead.parked.insert(
+            position,
+            Parked {
+                reason,
+                since_ms,
+                bytes,
+            },
+        );
+        dead.parked_bytes += u64::from(bytes);
+        while let Some(dead) = &mut self.dead
+            && (dead.parked.len() > PARKED_MAX || dead.parked_bytes > PARKED_BYTES_MAX)
+            && let Some((&oldest, _)) = dead.parked.first_key_value()
+        {
+            dead.unpark(oldest);
+            self.drop_dead(oldest);
+        }
+    }
+
+    /// The queue is deleted: tells its consumers, and sends the dead letters that it still owes.
+    /// Returns the number of ready messages that go with it.
+    pub(crate) fn delete(&mut self, context: &mut impl Context) -> u64 {
+        for id in self.consumers.ids() {
+            context.cancelled(id);
+        }
+        self.send_within(LAST_WINDOW_BYTES, context);
+        self.ready.len()
+    }
+}

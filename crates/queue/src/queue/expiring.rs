@@ -1,0 +1,263 @@
+//! Time in a queue: messages expire, delays end, and consumers time out.
+//!
+//! A message's deadline follows from its arrival time, which the log has, and the rules of now.
+//! Cost: a queue looks at its head only, unless it asks for exact expiry. Then it keeps 16 bytes for
+//! each ready message, which a new leader gathers by reading them bit by bit.
+
+use super::settling::Return;
+use super::{Context, Queue, Seen};
+use crate::mark::{Mark, Reason, State, after};
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::ops::Range;
+use warren_model::{Rules, Terms, planted};
+
+/// The deadline of a message that has none.
+const NEVER: u64 = u64::MAX;
+/// Deadlines of messages that have left, which are never worth clearing away.
+const STALE_MIN: u64 = 1024;
+/// Consumer timeouts are looked for this often at most: each look costs what consumers hold.
+const TIMEOUT_PAUSE_MS: u64 = 100;
+/// How soon a message that could not be read is tried again.
+const UNREADABLE_PAUSE_MS: u64 = 1000;
+
+#[derive(Debug, Default)]
+pub(super) struct Expiry {
+    /// Messages from this position on have no expiration of their own.
+    pub(super) own_to: u64,
+    /// For exact expiry: deadline and position of messages that are ready, or were.
+    deadlines: BinaryHeap<Reverse<(u64, u64)>>,
+    /// Runs of messages whose deadlines are not among those yet, the last one first.
+    unread: Vec<Range<u64>>,
+    /// No consumer times out before this.
+    pub(super) timeout_ms: Option<u64>,
+}
+
+fn timeout_ms(terms: &Terms, rules: &Rules) -> Option<u64> {
+    terms
+        .timeout_ms
+        .or(rules.consumer_timeout_ms)
+        .filter(|_| !terms.no_ack)
+}
+
+impl Expiry {
+    /// A consumer has held a message since then.
+    #[inline]
+    pub(super) fn watch_holding(&mut self, terms: &Terms, rules: &Rules, since_ms: u64) {
+        if let Some(timeout_ms) = timeout_ms(terms, rules) {
+            let at = after(since_ms, timeout_ms);
+            self.timeout_ms = Some(self.timeout_ms.map_or(at, |known| known.min(at)));
+        }
+    }
+}
+
+impl Queue {
+    /// Since when a message counts as waiting in the queue.
+    pub(super) fn waiting_since_ms(&self, seen: &Seen) -> u64 {
+        let arrived_ms = match (seen.arrived_ms, &self.replicated) {
+            (0, Some(replicated)) => replicated.since_ms,
+            (arrived_ms, _) => after(arrived_ms, seen.head.delay_ms),
+        };
+        let unparked = self
+            .marks
+            .get(&seen.position)
+            .filter(|m| m.state == State::Ready);
+        arrived_ms.max(unparked.map_or(0, |mark| mark.at))
+    }
+
+    /// When a message expires.
+    #[inline]
+    pub(super) fn deadline_ms(&self, seen: &Seen) -> u64 {
+        let own = seen.head.ttl_ms.filter(|_| seen.arrived_ms > 0);
+        match own
+            .unwrap_or(NEVER)
+            .min(self.rules.message_ttl_ms.unwrap_or(NEVER))
+        {
+            NEVER => NEVER,
+            ttl_ms if planted!(ExpiresEarly) => after(self.waiting_since_ms(seen), ttl_ms / 2),
+            ttl_ms => after(self.waiting_since_ms(seen), ttl_ms),
+        }
+    }
+
+    pub(super) fn may_have_own_deadlines(&self) -> bool {
+        self.expiry.own_to > 0 && self.ready.len() > 0
+    }
+
+    /// A message has become ready.
+    #[inline]
+    pub(super) fn watch_deadline(&mut self, seen: &Seen) {
+        if self.rules.exact_expiry
+            && let deadline_ms = self.deadline_ms(seen)
+            && deadline_ms != NEVER
+        {
+            self.expiry
+                .deadlines
+                .push(Reverse((deadline_ms, seen.position)));
+        }
+    }
+
+    /// The rules are new, and every deadline with them.
+    pub(super) fn reconsider_deadlines(&mut self) {
+        self.ready.forget_heads();
+        self.expiry = Expiry {
+            own_to: self.expiry.own_to,
+            timeout_ms: (self.unacked > 0).then_some(0),
+            ..Expiry::default()
+        };
+        if self.rules.exact_expiry {
+            self.expiry.unread = self.ready.runs();
+            self.expiry.unread.reverse();
+        }
+    }
+
+    /// Lets messages die whose time is over. Returns when the next one's is.
+    pub(super) fn expire(&mut self, context: &mut impl Context) -> Option<u64> {
+        let mut next_ms = NEVER;
+        if self.rules.exact_expiry {
+            next_ms = self.expire_anywhere(context);
+        }
+        for line in 0..self.ready.lines.len() {
+            if let Some(deadline_ms) = self.expire_heads(line, context) {
+                next_ms = next_ms.min(deadline_ms);
+                // A classic queue has one head, that of the highest priority in use.
+                if !self.rules.quorum {
+                    break;
+                }
+            }
+        }
+        (next_ms != NEVER).then_some(next_ms)
+    }
+
+    /// Returns the deadline of the head that is left, if one is.
+    fn expire_heads(&mut self, line: usize, context: &mut impl Context) -> Option<u64> {
+        let now_ms = context.now_ms();
+        loop {
+            let head = self.ready.lines[line].first()?;
+            if self.rules.message_ttl_ms.is_none() && head >= self.expiry.own_to {
+                return Some(NEVER);
+            }
+            if let Some((known, deadline_ms)) = self.ready.lines[line].known_head
+                && known == head
+                && deadline_ms > now_ms
+            {
+                return Some(deadline_ms);
+            }
+            let Some(seen) = self.see(head, context) else {
+                return Some(now_ms + UNREADABLE_PAUSE_MS);
+            };
+            let deadline_ms = self.deadline_ms(&seen);
+            if deadline_ms > now_ms || !self.step() {
+                self.ready.lines[line].known_head = Some((head, deadline_ms));
+                return Some(deadline_ms);
+            }
+            self.take_ready(&seen);
+            self.die(head, Reason::Expired, true);
+        }
+    }
+
+    /// Returns the next deadline.
+    fn expire_anywhere(&mut self, context: &mut impl Context) -> u64 {
+        let now_ms = context.now_ms();
+        while let Some(&Reverse((deadline_ms, position))) = self.expiry.deadlines.peek()
+            && deadline_ms <= now_ms
+            && self.step()
+        {
+            self.expiry.deadlines.pop();
+            if let Some(seen) = self.see_ready(position, context)
+                && self.deadline_ms(&seen) <= now_ms
+            {
+                self.take_ready(&seen);
+                self.die(position, Reason::Expired, true);
+            }
+        }
+        while !self.expiry.unread.is_empty() && self.step() {
+            let position = self.expiry.unread.last_mut().and_then(Iterator::next);
+            self.expiry.unread.pop_if(|run| run.start == run.end);
+            if let Some(seen) = position.and_then(|position| self.see_ready(position, context)) {
+                self.watch_deadline(&seen);
+            }
+        }
+        if self.expiry.deadlines.len() as u64 > 2 * self.ready.len() + STALE_MIN {
+            let mut deadlines = std::mem::take(&mut self.expiry.deadlines).into_vec();
+            deadlines.retain(|Reverse((_, at))| self.ready.contains(*at, self.due_ms(*at)));
+            deadlines.sort_unstable();
+            deadlines.dedup();
+            deadlines.shrink_to_fit();
+            self.expiry.deadlines = deadlines.into();
+        }
+        let next = self.expiry.deadlines.peek();
+        next.map_or(NEVER, |Reverse((deadline_ms, _))| *deadline_ms)
+    }
+
+    /// Looks at a message if it is ready.
+    pub(super) fn see_ready(&mut self, position: u64, context: &mut impl Context) -> Option<Seen> {
+        let is_ready = self.ready.contains(position, self.due_ms(position));
+        is_ready.then(|| self.see(position, context))?
+    }
+
+    /// A message that is in no other state waits until the time in its mark.
+    pub(super) fn delay(&mut self, position: u64, mark: Mark) {
+        self.marks.insert(position, mark);
+        self.delayed.insert((mark.at, position));
+        self.put_away(position);
+    }
+
+    /// Makes messages ready whose delay is over.
+    pub(super) fn end_delays(&mut self, context: &mut impl Context) {
+        let now_ms = context.now_ms();
+        while let Some(&(due_ms, position)) = self.delayed.first()
+            && due_ms <= now_ms
+            && self.step()
+        {
+            self.delayed.pop_first();
+            let mark = self.marks.get(&position).copied().unwrap_or_default();
+            let Some(seen) = self.see(position, context) else {
+                self.delay(position, mark.delayed(now_ms, UNREADABLE_PAUSE_MS));
+                continue;
+            };
+            let priority = self.priority(seen.head.priority);
+            self.line_up(position, priority, seen.head.body_bytes, mark);
+            self.watch_deadline(&seen);
+        }
+    }
+
+    /// Cancels consumers that have held a message for too long, and takes such messages back.
+    pub(super) fn time_consumers_out(&mut self, context: &mut impl Context) {
+        let now_ms = context.now_ms();
+        if self.expiry.timeout_ms.take_if(|at| *at <= now_ms).is_none() {
+            return;
+        }
+        let mut late = Vec::new();
+        for consumer in self.consumers.holders() {
+            let Some(timeout_ms) = timeout_ms(&consumer.terms, &self.rules) else {
+                continue;
+            };
+            let mut positions = Vec::new();
+            for holding in consumer.holdings.iter() {
+                if after(holding.since_ms, timeout_ms) <= now_ms {
+                    positions.push(holding.position);
+                } else {
+                    self.expiry
+                        .watch_holding(&consumer.terms, &self.rules, holding.since_ms);
+                }
+            }
+            if !positions.is_empty() {
+                late.push((consumer.id, positions, timeout_ms));
+            }
+        }
+        self.expiry.timeout_ms =
+            (self.expiry.timeout_ms).map(|at| at.max(now_ms + TIMEOUT_PAUSE_MS));
+        for (id, mut positions, timeout_ms) in late {
+            positions.sort_unstable();
+            self.consumers.cancel(id);
+            let holder = self.consumers.holder_at(id);
+            for position in &positions {
+                if let Some(holding) = self.unhold(holder, *position) {
+                    self.put_back(&holding, Return::Postponed, context);
+                }
+            }
+            self.consumers.relieved(holder);
+            context.timed_out(id, positions, timeout_ms);
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The messages that one consumer holds, by position.
+//!
+//! Cost: O(1) for messages that are delivered and settled in the order of their positions,
+//! O(log n) for any other.
+
+use std::collections::{BTreeMap, VecDeque};
+
+/// Settled messages in the middle that are never worth clearing away.
+const GAPS_MIN: usize = 1024;
+
+/// A message that a consumer holds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Holding {
+    pub(super) position: u64,
+    pub(super) since_ms: u64,
+    pub(super) body_bytes: u32,
+    pub(super) priority: u8,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Holdings {
+    /// Messages that came behind all before them, and whether each is still held. The first one is.
+    ordered: VecDeque<(Holding, bool)>,
+    gaps: usize,
+    others: BTreeMap<u64, Holding>,
+}
+
+impl Holdings {
+    #[inline]
+    pub(super) fn len(&self) -> u32 {
+        (self.ordered.len() - self.gaps + self.others.len()) as u32
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, holding: Holding) {
+        let last = self.ordered.back();
+        if last.is_none_or(|(last, _)| last.position < holding.position) {
+            self.ordered.push_back((holding, true));
+        } else {
+            self.others.insert(holding.position, holding);
+        }
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, position: u64) -> Option<Holding> {
+        let at = match self.ordered.front() {
+            Some((first, _)) if first.position == position => Ok(0),
+            Some(_) | None => (self.ordered).binary_search_by_key(&position, |(h, _)| h.position),
+        };
+        let Some((holding, is_held @ true)) = at.ok().and_then(|at| self.ordered.get_mut(at))
+        else {
+            return self.others.remove(&position);
+        };
+        let holding = *holding;
+        *is_held = false;
+        self.gaps += 1;
+        self.trim();
+        Some(holding)
+    }
+
+    #[inline]
+    fn trim(&mut self) {
+        while self
+            .ordered
+            .pop_front_if(|(_, is_held)| !*is_held)
+            .is_some()
+        {
+            self.gaps -= 1;
+        }
+        if self.gaps > GAPS_MIN && self.gaps * 2 > self.ordered.len() {
+            self.ordered.retain(|(_, is_held)| *is_held);
+            self.gaps = 0;
+        }
+        // A burst must not pin its peak for ever.
+        if self.ordered.is_empty() && self.ordered.capacity() > 64 * GAPS_MIN {
+            self.ordered = VecDeque::new();
+        }
+    }
+
+    /// All of them, in no order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = Holding> {
+        let ordered = self.ordered.iter().filter(|(_, is_held)| *is_held);
+        ordered
+            .map(|(holding, _)| *holding)
+            .chain(self.others.values().copied())
+    }
+}

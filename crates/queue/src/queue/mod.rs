@@ -1,0 +1,264 @@
+//! One queue as its leader serves it.
+//!
+//! Flow: messages come in through `arriving`, go out through `delivering`, and come back or leave
+//! through `settling`. After any call the leader calls [`Queue::tend`], which does what time and
+//! limits ask for (`expiring`, `dying`) and says when it wants to be called again.
+//! Invariants: a message is ready, held by one consumer, delayed, dying, parked, or gone. Positions
+//! only grow, and a message that comes back keeps its position, so that it is delivered again
+//! before all that came after it.
+//! Cost: O(1) a message for arrival, delivery and settlement. A replicated queue takes no memory
+//! for a message that waits in its place.
+
+mod arriving;
+mod consumers;
+mod context;
+mod delivering;
+mod dying;
+mod expiring;
+mod holdings;
+mod operating;
+mod ready;
+mod records;
+mod replicated;
+mod runs;
+mod settling;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use arriving::Admission;
+pub(crate) use context::{Change, Context, Delivery, Sink};
+pub use dying::{DeadLetter, Fate, PARKED_MAX};
+pub(crate) use records::{Record, Records};
+
+use crate::index::FIRST;
+use crate::mark::{Mark, State};
+use crate::numbers::{Counts, Flow};
+use consumers::Consumers;
+use dying::Dead;
+use expiring::Expiry;
+use ready::{RETURNED, Rank, Ready};
+use replicated::Replicated;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use warren_model::Rules;
+use warren_model::head::Head;
+
+/// Messages that time and limits deal with between two calls of [`Queue::tend`]: a million that
+/// expire at once hold up nobody for more than a few milliseconds. As many more as have arrived
+/// meanwhile, so that they keep up with any publisher.
+const STEPS_MAX: u64 = 2048;
+/// How soon a queue looks again whether its rules are known to be the newest.
+const STALE_RULES_PAUSE_MS: u64 = 100;
+
+/// A consumer was refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum ConsumeError {
+    /// It wants to be alone, or somebody else is.
+    #[error("the queue is in exclusive use")]
+    ExclusiveUse,
+    /// The same id consumes already.
+    #[error("this consumer exists already")]
+    Duplicate,
+}
+
+/// How far the leader lets a queue act.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Service {
+    /// It is not known who holds what, or another leader may know better: nothing is delivered,
+    /// and nothing dies by itself.
+    Suspended,
+    /// The log does not say yet that the queue is in use: nothing is delivered.
+    Unused,
+    #[default]
+    Full,
+}
+
+/// A message as far as the queue has looked at it.
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    position: u64,
+    head: Head,
+    arrived_ms: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    rules: Arc<Rules>,
+    service: Service,
+    /// By an operator.
+    paused: bool,
+    /// The position of the next message.
+    next: u64,
+    records: Records,
+    ready: Ready,
+    consumers: Consumers,
+    unacked: u64,
+    unacked_bytes: u64,
+    /// Of messages that are ready, held or delayed.
+    marks: BTreeMap<u64, Mark>,
+    /// End of the delay, and position.
+    delayed: BTreeSet<(u64, u64)>,
+    dead: Option<Box<Dead>>,
+    expiry: Expiry,
+    replicated: Option<Replicated>,
+    /// A message has had another priority than the usual one.
+    has_priorities: bool,
+    /// See [`STEPS_MAX`].
+    steps_left: u64,
+    /// `next`, as the queue was last tended.
+    tended_to: u64,
+    pub(crate) flow: Flow,
+}
+
+impl Queue {
+    /// An empty queue that is not replicated.
+    pub(crate) fn new(rules: Arc<Rules>) -> Self {
+        Self {
+            rules,
+            next: FIRST,
+            steps_left: STEPS_MAX,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn rules(&self) -> &Arc<Rules> {
+        &self.rules
+    }
+
+    /// Other rules hold from now on, also for the messages that are there.
+    pub(crate) fn set_rules(&mut self, rules: Arc<Rules>, context: &mut impl Context) {
+        let before = std::mem::replace(&mut self.rules, rules);
+        self.reconsider_deadlines();
+        if before.bytes_max.is_none() {
+            self.count_bytes(context);
+        }
+    }
+
+    /// The position that the next message will get.
+    pub(crate) fn next(&self) -> u64 {
+        self.next
+    }
+
+    pub(crate) fn service(&self) -> Service {
+        self.service
+    }
+
+    pub(crate) fn set_service(&mut self, service: Service) {
+        self.service = service;
+    }
+
+    /// Numbers to show; the bytes are those in memory.
+    pub(crate) fn counts(&self) -> Counts {
+        Counts {
+            ready: self.ready.len(),
+            unacked: self.unacked,
+            bytes: self.records.bytes(),
+            consumers: self.consumers.len(),
+        }
+    }
+
+    /// Does what is due. Returns when more will be, which may be now.
+    pub(crate) fn tend(&mut self, context: &mut impl Context) -> Option<u64> {
+        if self.service == Service::Suspended {
+            return None;
+        }
+        let now_ms = context.now_ms();
+        self.steps_left = STEPS_MAX + self.next - std::mem::replace(&mut self.tended_to, self.next);
+        self.time_consumers_out(context);
+        let by_rules = self.catch_up(context);
+        let next = [
+            by_rules,
+            self.is_busy().then_some(now_ms),
+            self.delayed.first().map(|(due_ms, _)| *due_ms),
+            self.expiry.timeout_ms,
+            self.cool(now_ms),
+        ];
+        next.into_iter().flatten().min()
+    }
+
+    /// Brings the ready messages up to date, as far as steps are left. Returns when the rules will
+    /// next end a message.
+    pub(crate) fn catch_up(&mut self, context: &mut impl Context) -> Option<u64> {
+        self.end_delays(context);
+        self.pump(context);
+        if !context.rules_are_current() {
+            let waits = self.ready.len() > 0 && *self.rules != Rules::default();
+            return (waits || self.dying() > 0 || self.may_have_own_deadlines())
+                .then_some(context.now_ms() + STALE_RULES_PAUSE_MS);
+        }
+        self.drop_heads(context);
+        let deadline_ms = self.expire(context);
+        self.send_dead_letters(context);
+        deadline_ms
+    }
+
+    /// Whether more is due than one call of [`Queue::tend`] could do.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.steps_left == 0
+    }
+
+    /// Counts one more step; false if it has to wait for the next call of [`Queue::tend`].
+    fn step(&mut self) -> bool {
+        let may = !self.is_busy();
+        self.steps_left -= u64::from(may);
+        may
+    }
+
+    /// Looks at a message, whose record is in memory afterwards. None if it cannot be read.
+    #[inline]
+    fn see(&mut self, position: u64, context: &mut impl Context) -> Option<Seen> {
+        let seen = |record: Record<'_>| Seen {
+            position,
+            head: Head::of(record.bytes()),
+            arrived_ms: record.arrived_ms,
+        };
+        if let Some(record) = self.records.get(position) {
+            return Some(seen(record));
+        }
+        self.read(position, context);
+        self.records.get(position).map(seen)
+    }
+
+    /// The end of a message's delay, if it has or had one.
+    #[inline]
+    fn due_ms(&self, position: u64) -> Option<u64> {
+        let mark = self.marks.get(&position)?;
+        (mark.state == State::Delayed).then_some(mark.at)
+    }
+
+    /// A message's priority in this queue.
+    #[inline]
+    fn priority(&mut self, property: Option<u8>) -> u8 {
+        let priority = self.rules.priority(property);
+        self.has_priorities |= property.is_some() && priority != self.rules.priority(None);
+        priority
+    }
+
+    /// Where a message with this mark lines up. Without priorities its position puts a message
+    /// that came back in front already, and in order with those that a lost leader delivered.
+    fn rank(&self, priority: u8, mark: &Mark) -> Rank {
+        if self.rules.quorum && self.has_priorities && mark.returns > 0 {
+            RETURNED
+        } else {
+            priority.into()
+        }
+    }
+
+    /// Takes a message out of the ready ones. False if it is none of them.
+    #[inline]
+    fn take_ready(&mut self, seen: &Seen) -> bool {
+        let due_ms = self.due_ms(seen.position);
+        self.ready
+            .remove(seen.position, due_ms, seen.head.body_bytes)
+    }
+
+    /// A message that is in no state any more is gone for good.
+    #[inline]
+    fn remove(&mut self, position: u64) {
+        self.records.release(position);
+        if !self.marks.is_empty() {
+            self.marks.remove(&position);
+        }
+        self.log(Change::Settled(position..position + 1));
+    }
+}

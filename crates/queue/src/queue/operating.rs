@@ -1,0 +1,180 @@
+//! What operators do with a queue: look into it, pause it, purge it, and deal with parked messages.
+
+use super::ready::Ready;
+use super::{Change, Context, Queue};
+use crate::calls::{Cursor, Found, Shelf};
+use crate::mark::{Mark, State};
+use crate::numbers::Details;
+
+/// Record bytes that one look returns at most, beside its last message.
+const LOOK_BYTES: usize = 1 << 20;
+/// Messages that it returns at most.
+const LOOK_MAX: u32 = 2048;
+
+impl Queue {
+    /// Numbers for operators. `arrived_ms`: a message's arrival, where that is known without its record.
+    pub(crate) fn details(
+        &mut self,
+        arrived_ms: impl Fn(u64) -> Option<u64>,
+        context: &mut impl Context,
+    ) -> Details {
+        let mut oldest_ms = context.now_ms();
+        for line in 0..self.ready.lines.len() {
+            for (due_ms, position) in self.ready.lines[line].oldest().into_iter().flatten() {
+                let known = (due_ms < u64::MAX)
+                    .then_some(due_ms)
+                    .or_else(|| arrived_ms(position));
+                let read = || {
+                    self.see(position, context)
+                        .map(|seen| self.waiting_since_ms(&seen))
+                };
+                oldest_ms = oldest_ms.min(known.or_else(read).unwrap_or(u64::MAX));
+            }
+        }
+        Details {
+            delayed: self.delayed.len() as u64,
+            dying: self.dying(),
+            parked: self
+                .dead
+                .as_ref()
+                .map_or(0, |dead| dead.parked.len() as u64),
+            ready_bytes: self.ready.bytes,
+            unacked_bytes: self.unacked_bytes,
+            memory_bytes: self.records.bytes() + size_of::<Self>() as u64,
+            oldest_age_ms: context.now_ms() - oldest_ms,
+            active_ms: 0,
+            paused: self.paused,
+            has_capacity: self.consumers.next_able().is_some(),
+        }
+    }
+
+    /// Deliveries wait from now on, or go on.
+    pub(crate) fn set_paused(&mut self, paused: bool) {
+        self.paused = paused;
+        self.log(Change::Paused(paused));
+    }
+
+    /// Drops all ready and delayed messages and says how many there were.
+    pub(crate) fn purge(&mut self) -> u64 {
+        let (ready, delayed): (Ready, _) = (
+            std::mem::take(&mut self.ready),
+            std::mem::take(&mut self.delayed),
+        );
+        for run in ready.runs() {
+            self.records.release_run(run.clone());
+            self.marks
+                .extract_if(run.clone(), |_, _| true)
+                .for_each(drop);
+            self.log(Change::Settled(run));
+        }
+        let mut delayed: Vec<u64> = delayed.into_iter().map(|(_, position)| position).collect();
+        delayed.sort_unstable();
+        for position in &delayed {
+            self.remove(*position);
+        }
+        ready.len() + delayed.len() as u64
+    }
+
+    /// Copies of the messages on a shelf behind a cursor and before a position, in their order.
+    pub(crate) fn look(
+        &mut self,
+        shelf: Shelf,
+        (behind, before): (Option<Cursor>, u64),
+        count: u32,
+        context: &mut impl Context,
+    ) -> Vec<Found> {
+        let count = count.min(LOOK_MAX) as usize;
+        let cursors: Vec<Cursor> = match shelf {
+            Shelf::Ready => self.ready.behind(behind, before).take(count).collect(),
+            Shelf::Parked => {
+                let from = behind.map_or(0, |cursor| cursor.position.saturating_add(1));
+                let parked = self
+                    .dead
+                    .iter()
+                    .flat_map(|dead| dead.parked.range(from.min(before)..before));
+                let cursor = |(&position, _)| Cursor {
+                    position,
+                    ..Cursor::default()
+                };
+                parked.map(cursor).take(count).collect()
+            }
+        };
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        for cursor in cursors {
+            let Some(found) = self.found(cursor, context) else {
+                break;
+            };
+            bytes += found.record.len();
+            all.push(found);
+            if bytes >= LOOK_BYTES {
+                break;
+            }
+        }
+        all
+    }
+
+    fn found(&mut self, cursor: Cursor, context: &mut impl Context) -> Option<Found> {
+        let seen = self.see(cursor.position, context)?;
+        let parked = self
+            .dead
+            .as_ref()
+            .and_then(|dead| dead.parked.get(&seen.position));
+        let since_ms =
+            parked.map_or_else(|| self.waiting_since_ms(&seen), |parked| parked.since_ms);
+        Some(Found {
+            cursor,
+            redelivered: self.is_redelivery(seen.position),
+            age_ms: context.now_ms().saturating_sub(since_ms),
+            reason: parked.map(|parked| parked.reason),
+            record: self.records.get(seen.position)?.bytes().to_vec(),
+        })
+    }
+
+    /// Removes those of these messages that are on the shelf, and says how many that were.
+    pub(crate) fn remove_from(
+        &mut self,
+        shelf: Shelf,
+        positions: &[u64],
+        context: &mut impl Context,
+    ) -> u64 {
+        let mut removed = 0;
+        for &position in positions {
+            let was_there = match shelf {
+                Shelf::Ready => {
+                    (self.see_ready(position, context)).is_some_and(|seen| self.take_ready(&seen))
+                }
+                Shelf::Parked => self.dead().unpark(position),
+            };
+            if was_there {
+                self.remove(position);
+                removed += 1;
+            }
+        }
+        removed
+    }
+
+    /// Makes those of these messages that are parked ready again, with their time to live and
+    /// their delivery limit anew. Says how many that were.
+    pub(crate) fn unpark(&mut self, positions: &[u64], context: &mut impl Context) -> u64 {
+        let returned = Mark {
+            returns: 1,
+            ..Mark::default()
+        };
+        let mark = returned.standing(State::Ready, context.now_ms());
+        let mut count = 0;
+        for &position in positions {
+            if self.dead().parked.contains_key(&position)
+                && let Some(seen) = self.see(position, context)
+            {
+                self.dead().unpark(position);
+                self.log_mark(position, mark);
+                let priority = self.priority(seen.head.priority);
+                self.line_up(position, priority, seen.head.body_bytes, mark);
+                self.watch_deadline(&seen);
+                count += 1;
+            }
+        }
+        self.ready.forget_heads();
+        count
+    }
+}

@@ -1,0 +1,213 @@
+//! The part of a queue that only a replicated one has: it is built from its index, reads records
+//! from the log and the store, and gathers the changes that the log is to have.
+
+use super::{Change, Context, Queue, Records, Service};
+use crate::index::{Extent, Index};
+use crate::mark::{Mark, State};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use warren_model::{Rules, planted};
+
+/// Record bytes that a queue keeps in memory for consumers that do not take them yet.
+const HOT_BYTES: u64 = 8 << 20;
+/// Record bytes that are read at once: few at first, since many queues only look at their head.
+const READ_BYTES: Range<usize> = 16 << 10..1 << 20;
+/// How long a queue without consumers keeps the records that it has read.
+const COOLING_MS: u64 = 1000;
+
+#[derive(Debug, Default)]
+pub(super) struct Replicated {
+    /// Messages before this position may have been delivered by an earlier leader.
+    pub(super) inherited: u64,
+    /// Messages from this position on were not delivered by this leader.
+    pub(super) delivered_to: u64,
+    /// Stands for the arrival of messages that came before level 3.
+    pub(super) since_ms: u64,
+    /// Messages that are on their way through the log, and their body bytes where those count.
+    pub(super) promised: u64,
+    pub(super) promised_bytes: u64,
+    /// The positions of those among them that die as they arrive.
+    pub(super) doomed: BTreeSet<u64>,
+    changes: Vec<Change>,
+    read_bytes: usize,
+    read_ms: u64,
+}
+
+impl Queue {
+    /// A replicated queue as its index has it. Messages that consumers hold count as ready until
+    /// those come back and say so.
+    pub(crate) fn restore(
+        rules: Arc<Rules>,
+        index: &Index,
+        inherited: u64,
+        context: &mut impl Context,
+    ) -> Self {
+        let replicated = Replicated {
+            inherited,
+            since_ms: context.now_ms(),
+            ..Replicated::default()
+        };
+        let mut queue = Self {
+            service: Service::Suspended,
+            paused: index.is_paused(),
+            next: index.next(),
+            tended_to: index.next(),
+            replicated: Some(replicated),
+            ..Self::new(rules)
+        };
+        queue.consumers.active = index.active();
+        queue.expiry.own_to = index.expiring_to();
+        let mut marks = index.marks().keys().copied().peekable();
+        for extent in index.extents_from(0) {
+            extent.each_run(|mut run, property| {
+                let rank = queue.priority(property).into();
+                while !run.is_empty() {
+                    let until = marks.next_if(|marked| *marked < run.end).unwrap_or(run.end);
+                    if run.start < until {
+                        let bytes = extent.body_bytes_of(until - run.start);
+                        queue.ready.insert(rank, run.start..until, bytes);
+                    }
+                    run.start = run.start.max(until + 1);
+                }
+            });
+        }
+        for (position, mark) in index.marks() {
+            if let Some((extent, n)) = index.find(*position) {
+                queue.restore_marked(extent, n, *mark);
+            }
+        }
+        queue.reconsider_deadlines();
+        queue.count_bytes(context);
+        queue
+    }
+
+    fn restore_marked(&mut self, extent: &Extent, n: u32, mut mark: Mark) {
+        let position = extent.first + u64::from(n);
+        if (planted!(DeathsForgotten) && matches!(mark.state, State::Dying(_)))
+            || (planted!(DelaysForgotten) && mark.state == State::Delayed)
+        {
+            mark = mark.standing(State::Ready, 0);
+        }
+        match mark.state {
+            State::Ready => {
+                let rank = self.rank(self.rules.priority(extent.traits.priority(n)), &mark);
+                self.ready
+                    .insert(rank, position..position + 1, extent.body_bytes_of(1));
+            }
+            State::Delayed => drop(self.delayed.insert((mark.at, position))),
+            State::Dying(reason) => return self.dead().restore_dying(position, mark.at, reason),
+            State::Parked(reason) => return self.dead().restore_parked(position, mark.at, reason),
+        }
+        self.marks.insert(position, mark);
+    }
+
+    /// Counts the body bytes of the ready messages exactly, if the queue limits them. Only extents
+    /// that are partly gone are read for it.
+    pub(super) fn count_bytes(&mut self, context: &mut impl Context) {
+        if self.replicated.is_none() || self.rules.bytes_max.is_none() {
+            return;
+        }
+        let mut bytes = 0;
+        for mut run in self.ready.runs() {
+            while !run.is_empty() {
+                let (known, until) = context.body_bytes(run.clone());
+                bytes += known.unwrap_or_else(|| {
+                    let seen = (run.start..until).filter_map(|at| self.see(at, context));
+                    seen.map(|seen| u64::from(seen.head.body_bytes)).sum()
+                });
+                run.start = until;
+            }
+        }
+        self.ready.bytes = bytes;
+    }
+
+    /// Brings a record into memory, and some of those behind it.
+    pub(super) fn read(&mut self, position: u64, context: &mut impl Context) {
+        let Some(replicated) = &mut self.replicated else {
+            return;
+        };
+        if self.records.bytes() > 2 * HOT_BYTES {
+            self.records = Records::default();
+        }
+        replicated.read_bytes = (2 * replicated.read_bytes).clamp(READ_BYTES.start, READ_BYTES.end);
+        replicated.read_ms = context.now_ms();
+        let until = self.records.next_chunk(position).min(self.next);
+        let read = context.read(position..until, replicated.read_bytes);
+        self.records.merge(read);
+    }
+
+    /// Whether the record of a message that arrives now stays in memory.
+    #[inline]
+    pub(super) fn keeps_arrivals(&mut self) -> bool {
+        // Behind messages that are not in memory it would wait for too long.
+        self.replicated.is_none()
+            || (self.consumers.len() > 0
+                && self.records.bytes() <= HOT_BYTES
+                && (self.ready.len() == 0 || self.records.get(self.next - 1).is_some()))
+    }
+
+    /// A message's record is not wanted soon.
+    pub(super) fn put_away(&mut self, position: u64) {
+        if self.replicated.is_some() {
+            self.records.release(position);
+        }
+    }
+
+    /// Lets go of records that nobody wants. Returns when it will, if it has not.
+    pub(super) fn cool(&mut self, now_ms: u64) -> Option<u64> {
+        let replicated = self.replicated.as_mut()?;
+        let is_wanted = self.consumers.len() > 0 && self.ready.len() + self.unacked > 0;
+        if is_wanted || self.records.bytes() == 0 {
+            return None;
+        }
+        let cool_ms = replicated.read_ms + COOLING_MS;
+        if now_ms < cool_ms {
+            return Some(cool_ms);
+        }
+        (self.records, replicated.read_bytes) = (Records::default(), 0);
+        None
+    }
+
+    /// The log has applied that these messages are gone. A read may have brought them back in.
+    pub(crate) fn settled(&mut self, positions: Range<u64>) {
+        if self.replicated.as_ref().is_some_and(|r| r.read_bytes > 0) {
+            self.records.release_run(positions);
+        }
+    }
+
+    /// Messages from this position on were delivered by no leader.
+    pub(crate) fn delivered_to(&self) -> u64 {
+        let replicated = self.replicated.as_ref();
+        replicated.map_or(0, |r| r.delivered_to.max(r.inherited))
+    }
+
+    #[inline]
+    pub(super) fn log(&mut self, change: Change) {
+        let Some(Replicated { changes, .. }) = &mut self.replicated else {
+            return;
+        };
+        match (changes.last_mut(), &change) {
+            (Some(Change::Settled(last)), Change::Settled(run)) if last.end == run.start => {
+                last.end = run.end;
+            }
+            (Some(Change::Marked(last, same)), Change::Marked(run, mark))
+                if last.end == run.start && same == mark =>
+            {
+                last.end = run.end;
+            }
+            _ => changes.push(change),
+        }
+    }
+
+    pub(super) fn log_mark(&mut self, position: u64, mark: Mark) {
+        self.log(Change::Marked(position..position + 1, mark));
+    }
+
+    /// The changes since this was last asked, in order.
+    #[inline]
+    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        let replicated = self.replicated.as_mut();
+        replicated.map_or_else(Vec::new, |r| std::mem::take(&mut r.changes))
+    }
+}

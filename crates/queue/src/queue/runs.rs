@@ -1,0 +1,108 @@
+//! A set of positions as runs, so that a long queue takes no memory for each message.
+//!
+//! Cost: O(1) at the ends of a set without gaps, else O(log runs).
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+#[derive(Debug, Default)]
+pub(super) struct Runs {
+    /// Start by end: taking a run's first position leaves its key as it is.
+    earlier: BTreeMap<u64, u64>,
+    /// The run behind all of those, which may be empty.
+    last: Range<u64>,
+}
+
+impl Runs {
+    #[inline]
+    pub(super) fn first(&self) -> Option<u64> {
+        match self.earlier.first_key_value() {
+            Some((_, start)) => Some(*start),
+            None => self.last.clone().next(),
+        }
+    }
+
+    /// Adds positions of which none is there.
+    #[inline]
+    pub(super) fn insert(&mut self, run: Range<u64>) {
+        if run.start == self.last.end {
+            self.last.end = run.end;
+        } else if run.start > self.last.end {
+            let before = std::mem::replace(&mut self.last, run);
+            self.keep_earlier(before);
+        } else {
+            let start = self.earlier.remove(&run.start).unwrap_or(run.start);
+            let behind = self.earlier.range_mut(run.end..).next();
+            let next = behind.map_or(&mut self.last.start, |(_, next)| next);
+            if *next == run.end {
+                *next = start;
+            } else {
+                self.earlier.insert(run.end, start);
+            }
+        }
+    }
+
+    /// False if the position was not there.
+    #[inline]
+    pub(super) fn remove(&mut self, position: u64) -> bool {
+        let start = if self.last.contains(&position) {
+            std::mem::replace(&mut self.last.start, position + 1)
+        } else {
+            let behind = self.earlier.range_mut(position.saturating_add(1)..).next();
+            let Some((&end, start)) = behind.filter(|(_, start)| **start <= position) else {
+                return false;
+            };
+            let start = std::mem::replace(start, position + 1);
+            if end == position + 1 {
+                self.earlier.remove(&end);
+            }
+            start
+        };
+        self.keep_earlier(start..position);
+        true
+    }
+
+    #[inline]
+    fn keep_earlier(&mut self, run: Range<u64>) {
+        if !run.is_empty() {
+            self.earlier.insert(run.end, run.start);
+        }
+    }
+
+    /// The runs from a position on, in order.
+    pub(super) fn starting_at(&self, position: u64) -> impl Iterator<Item = Range<u64>> {
+        let earlier = self
+            .earlier
+            .range(position..)
+            .map(|(end, start)| *start..*end);
+        (earlier.chain([self.last.clone()]))
+            .map(move |run| run.start.max(position)..run.end)
+            .filter(|run| !run.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Random;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn agrees_with_a_plain_set() {
+        for seed in 0..100 {
+            let mut random = Random::new(seed);
+            let (mut runs, mut set) = (Runs::default(), BTreeSet::new());
+            for step in 0..300 {
+                let position = 1 + random.below(5 + step / 8);
+                if random.below(2) == 0 {
+                    assert_eq!(runs.remove(position), set.remove(&position));
+                } else if set.insert(position) {
+                    runs.insert(position..position + 1);
+                }
+                assert_eq!(runs.first(), set.first().copied());
+                let listed = runs.starting_at(position).flatten();
+                assert!(listed.eq(set.range(position..).copied()), "seed {seed}");
+            }
+        }
+    }
+}

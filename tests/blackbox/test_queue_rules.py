@@ -1,0 +1,196 @@
+"""Queues do what their arguments and policies say: times, lengths, dead letters, priorities, delivery limits, consumers' terms."""
+
+import time
+
+import pytest
+
+from amqp import Connection, refused
+from helpers import missing
+from own import own_cluster
+from targets import eventually
+
+PATIENCE_S = 20
+DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+QUORUM = {"x-queue-type": "quorum"}
+any_queue = pytest.mark.parametrize("durable", [True, False], ids=["replicated", "in_memory"])
+pytestmark = pytest.mark.calm("a dead letter may come twice when its leader changes")
+
+
+def declared(nodes, arguments, durable=True):
+    """A channel with confirms, after the queues `q` and `dead` were declared at another node."""
+    nodes.channel(1).queue_declare("q", durable=durable, arguments=arguments)
+    nodes.channel(1).queue_declare("dead")
+    return nodes.channel(2, confirm=True)
+
+
+def publish(ch, *bodies, key="q", **options):
+    """What became of each."""
+    numbers = [ch.publish("", key, body, **options) for body in bodies]
+    outcomes = ch.confirms(numbers, PATIENCE_S)
+    return [outcomes[number] for number in numbers]
+
+
+def awaited(ch, queue, count):
+    """So many messages of a queue, whenever they come."""
+    return [eventually(lambda: ch.get(queue), PATIENCE_S, f"a message in '{queue}'") for _ in range(count)]
+
+
+def deaths(messages):
+    return [(message.body, message.headers["x-death"][0]["reason"]) for message in messages]
+
+
+@any_queue
+def test_an_expired_message_is_dead_lettered_with_its_history(nodes, durable):
+    ch = declared(nodes, {"x-message-ttl": 60_000, **DEAD}, durable)
+    began = time.monotonic()
+    publish(ch, b"m", properties={"expiration": "200"}, headers={"mine": 1})
+    [letter] = awaited(nodes.channel(3), "dead", 1)
+    assert time.monotonic() - began >= 0.2
+    [death] = letter.headers["x-death"]
+    assert death.pop("time")
+    assert death == {"original-expiration": "200", "count": 1, "reason": "expired", "queue": "q", "exchange": "", "routing-keys": ["q"]}
+    assert (letter.routing_key, letter.headers["mine"], letter.headers["x-first-death-queue"]) == ("dead", 1, "q")
+    assert "expiration" not in letter.properties
+
+
+def test_with_exact_expiry_no_message_waits_behind_another(nodes):
+    ch = declared(nodes, {"x-expiry": "exact", **DEAD})
+    publish(ch, b"long")
+    publish(ch, b"short", properties={"expiration": "50"})
+    assert deaths(awaited(ch, "dead", 1)) == [(b"short", "expired")]
+    assert ch.bodies("q") == [b"long"]
+
+
+@any_queue
+def test_a_queue_that_nobody_uses_expires(nodes, durable):
+    nodes.api(1).request("PUT", "queues", nodes.vhost, "q", body={"durable": durable, "arguments": {"x-expires": 100}})
+    nodes.channel(1).queue_declare("stays", durable=durable, arguments={"x-expires": 600_000})
+    eventually(lambda: [q["name"] for q in nodes.api(2).get("queues", nodes.vhost)] == ["stays"], PATIENCE_S)
+    assert missing(nodes.channel(2), "q")
+
+
+@any_queue
+@pytest.mark.parametrize("overflow, third, kept, dead", [
+    ("drop-head", "ack", [b"2", b"3"], [b"1"]), ("reject-publish", "nack", [b"1", b"2"], []), ("reject-publish-dlx", "nack", [b"1", b"2"], [b"3"]),
+])
+def test_a_full_queue(nodes, durable, overflow, third, kept, dead):
+    ch = declared(nodes, {"x-max-length-bytes": 2, "x-overflow": overflow, **DEAD}, durable)
+    assert publish(ch, b"1", b"2", b"3") == ["ack", "ack", third]
+    assert ch.bodies("q") == kept
+    assert deaths(awaited(ch, "dead", len(dead))) == [(body, "maxlen") for body in dead]
+
+
+def test_a_policy_acts_on_a_queue_that_is_there(nodes):
+    ch = declared(nodes, {"x-max-length": 5})
+    publish(ch, b"1", b"2", b"3")
+    for kind, definition in [("policies", {"dead-letter-exchange": "", "dead-letter-routing-key": "dead", "max-length": 4}), ("operator-policies", {"max-length": 1})]:
+        nodes.api(3).request("PUT", kind, nodes.vhost, "p", body={"pattern": "^q$", "apply-to": "queues", "definition": definition})
+    assert deaths(awaited(ch, "dead", 2)) == [(b"1", "maxlen"), (b"2", "maxlen")]
+    rules = {rule["key"]: (rule["value"], rule["source"]) for rule in nodes.api(1).get("queues", nodes.vhost, "q")["rules"]}
+    assert rules == {"max-length": (1, "operator_policy"), "dead-letter-exchange": ("", "policy"), "dead-letter-routing-key": ("dead", "policy")}
+
+
+def test_a_full_target_is_tried_again_without_copies_for_the_others(nodes):
+    ch = declared(nodes, {"x-max-length": 0, "x-dead-letter-exchange": "amq.fanout"})
+    ch.queue_declare("full", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    for queue in ("dead", "full"):
+        ch.queue_bind(queue, "amq.fanout")
+    publish(ch, b"1", b"2", b"3")
+    for queue in ("dead", "full"):
+        assert sorted(letter.body for letter in awaited(ch, queue, 3)) == [b"1", b"2", b"3"]
+    assert ch.bodies("dead") == []
+
+
+def test_a_dead_letter_follows_its_blind_copies_unseen(nodes):
+    ch = declared(nodes, {"x-dead-letter-exchange": "inside"})
+    ch.exchange_declare("inside", "direct", internal=True)
+    ch.queue_bind("dead", "inside", "secret")
+    publish(ch, b"m", headers={"BCC": ["secret"]})
+    got = ch.get("q", no_ack=False)
+    ch.reject(got.delivery_tag, requeue=False)
+    assert "secret" not in repr([got.headers, awaited(ch, "dead", 1)[0].headers])
+
+
+@pytest.mark.parametrize("arguments, order", [({"x-max-priority": 5}, b"5931-"), (QUORUM, b"95-31"), ({}, b"-1593")])
+def test_priorities(nodes, arguments, order):
+    ch = declared(nodes, arguments)
+    publish(ch, b"-")
+    for priority in (1, 5, 9, 3):
+        publish(ch, b"%d" % priority, properties={"priority": priority})
+    assert b"".join(ch.bodies("q")) == order
+
+
+def test_rejections_count_for_the_delivery_limit_and_nacks_do_not(nodes):
+    ch = declared(nodes, {"x-delivery-limit": 1, "x-delayed-retry-type": "failed", "x-delayed-retry-min": 100, **QUORUM, **DEAD})
+    publish(ch, b"m")
+    ch.consume("q")
+    counts, began = [], time.monotonic()
+    for give_back in (ch.nack, ch.reject, ch.reject):
+        [got] = ch.deliveries(1, PATIENCE_S)
+        counts.append((got.headers.get("x-acquired-count"), got.headers.get("x-delivery-count")))
+        give_back(got.delivery_tag)
+    assert counts == [(None, None), (1, None), (2, 1)] and time.monotonic() - began >= 0.1
+    assert deaths(awaited(ch, "dead", 1)) == [(b"m", "delivery_limit")]
+
+
+@any_queue
+def test_a_late_consumer_is_cancelled_and_keeps_its_channel(nodes, durable):
+    ch = declared(nodes, {"x-consumer-timeout": 100}, durable)
+    publish(ch, b"m")
+    ch.consume("q", "slow")
+    [got] = ch.deliveries(1)
+    assert ch.wait("basic.cancel", timeout=PATIENCE_S).consumer_tag == "slow"
+    ch.ack(got.delivery_tag)
+    assert ch.get("q", no_ack=False).redelivered
+    assert "Timeout value used: 100 ms" in ch.expect_close(406, timeout=PATIENCE_S).text
+
+
+def test_the_single_active_consumer_is_followed_by_the_highest_priority(nodes):
+    ch = declared(nodes, {"x-single-active-consumer": True})
+    first, low, high = (nodes.channel(node) for node in (1, 2, 3))
+    for consumer, tag, priority in [(first, "first", 0), (low, "low", 1), (high, "high", 2)]:
+        consumer.consume("q", tag, arguments={"x-priority": priority})
+    publish(ch, b"1", b"2")
+    first.deliveries(2)
+    expected = {"first": "single_active", "low": "waiting", "high": "waiting"}
+    eventually(lambda: {c["consumer_tag"]: c["activity_status"] for c in nodes.api(1).get("consumers", nodes.vhost)} == expected, PATIENCE_S)
+    first.close()
+    assert [got.body for got in high.deliveries(2)] == [b"1", b"2"]
+
+
+def test_delays(nodes):
+    ch = declared(nodes, {})
+    assert "'x-delayed-type' must be" in refused(ch.connection, 406, "exchange.declare", exchange="later", type="x-delayed-message").text
+    ch.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "topic"})
+    ch.queue_bind("q", "later", "a.*")
+    began = time.monotonic()
+    assert [ch.routed("later", key, b"soon", headers={"x-delay": 200}) for key in ("a.b", "b")] == [True, False]
+    publish(ch, b"in a year", headers={"x-delivery-delay": "31536000000"})
+    assert awaited(ch, "q", 1)[0].headers == {"x-delay": -200} and time.monotonic() - began >= 0.2
+    publish(ch, b"by another exchange", headers={"x-delay": 600_000})
+    assert ch.bodies("q") == [b"by another exchange"]
+    assert nodes.api(3).get("queues", nodes.vhost, "q")["messages_delayed"] == 1
+
+
+def test_deadlines_counts_places_and_pauses_outlive_all_nodes(tmp_path):
+    with own_cluster(tmp_path) as cluster:
+        with Connection(cluster.amqp(1)) as connection:
+            ch = connection.channel()
+            ch.confirm_select()
+            for queue, arguments in [("dead", {}), ("paused", {}), ("q", QUORUM), ("ttl", {"x-message-ttl": 3000, **DEAD})]:
+                ch.queue_declare(queue, arguments=arguments)
+            cluster.api(1).request("PUT", "queues", "/", "paused", "pause")
+            publish(ch, b"failed")
+            ch.reject(ch.get("q", no_ack=False).delivery_tag)
+            publish(ch, b"low")
+            publish(ch, b"high", properties={"priority": 9})
+            publish(ch, b"delayed", headers={"x-delivery-delay": 600_000})
+            publish(ch, b"waits", key="paused")
+            publish(ch, b"expires", key="ttl")
+        cluster.kill(1, 2, 3)
+        cluster.start(1, 2, 3)
+        with Connection(cluster.amqp(2), timeout=PATIENCE_S) as connection:
+            ch = connection.channel()
+            assert deaths(awaited(ch, "dead", 1)) == [(b"expires", "expired")]
+            assert [(got.body, got.headers.get("x-delivery-count")) for got in ch.drain("q")] == [(b"failed", 1), (b"high", None), (b"low", None)]
+            assert (ch.get("paused"), ch.exists("paused").message_count) == (None, 1)
