@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use warren_model::planted::{self, Bug};
-use warren_simulations::options::{BRIEF, INSPECTIONS, LEADERS, METADATA, QUEUES, UPGRADES};
+use warren_simulations::options::{BRIEF, INSPECTIONS, LEADERS, METADATA, QUEUES, RULES, UPGRADES};
 
 /// Names the bug of a process.
 const VARIABLE: &str = "WARREN_PLANTED_BUG";
@@ -172,6 +172,7 @@ fn usual_seeds() -> Vec<u64> {
         (UPGRADES, 1),
         (INSPECTIONS, 1),
         (BRIEF, 4),
+        (RULES, 4),
     ];
     kinds
         .iter()

@@ -22,6 +22,8 @@ pub const UPGRADES: u64 = 4_000_000;
 pub const INSPECTIONS: u64 = 5_000_000;
 /// Seeds from this one on are short, with a little of everything: many different runs in the time that one of the others takes.
 pub const BRIEF: u64 = 6_000_000;
+/// Seeds from this one on are about the rules of queues, and short as well.
+pub const RULES: u64 = 7_000_000;
 /// The first seeds of each sort lack the latest kinds of faults, and so go on meaning what they meant.
 const LATEST: u64 = 100;
 
@@ -120,6 +122,7 @@ impl Options {
     #[must_use]
     pub fn of(seed: u64, work: Option<Duration>) -> Self {
         let options = match seed {
+            RULES.. => Self::of_rules(seed, work),
             BRIEF.. => Self::of_brief(seed, work),
             INSPECTIONS.. => Self::of_inspections(seed, work),
             UPGRADES.. => Self::of_upgrades(seed, work),
@@ -377,6 +380,16 @@ impl Options {
         options.think = Duration::from_millis(*pick(&mut rng, &[5, 20, 50]));
         options.cuts = *pick(&mut rng, &[0.0, 0.0, 0.0, 0.001]);
         options
+    }
+
+    /// A run whose clients try the rules of queues while leaders come and go.
+    fn of_rules(seed: u64, work: Option<Duration>) -> Self {
+        Self {
+            // A queue and its dead-letter queue are mostly led apart.
+            shards: 3,
+            workloads: vec![Workload::Rules; 6],
+            ..Self::of_inspections(seed, Some(work.unwrap_or(Duration::from_secs(15))))
+        }
     }
 
     /// A short run with one client of a sort at most, few shards, and faults close to each other.

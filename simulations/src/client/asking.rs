@@ -1,9 +1,21 @@
 //! What a client asks about a queue, or of it, whose answer depends on who consumes from it and holds its messages.
 
 use super::{Client, Outcome, short};
-use warren_protocol::{Method, QueueDeclare, QueueDelete, QueuePurge};
+use warren_protocol::{Method, OwnedTable, QueueDeclare, QueueDelete, QueuePurge, Table};
 
 impl Client {
+    /// Declares a durable queue with arguments.
+    pub async fn declare_with(&mut self, queue: &str, arguments: &OwnedTable) -> Outcome<()> {
+        let arguments = arguments.to_bytes();
+        let declare = QueueDeclare {
+            queue: short(queue),
+            durable: true,
+            arguments: Table::parse(&arguments).unwrap_or_default(),
+            ..QueueDeclare::default()
+        };
+        self.call(declare, "queue.declare-ok").await
+    }
+
     /// How many messages of a queue are ready, and how many consumers it has.
     pub async fn count(&mut self, queue: &str) -> Outcome<(u64, u32)> {
         let declare = QueueDeclare {

@@ -349,11 +349,28 @@ impl Client {
         key: &str,
         mandatory: bool,
     ) -> Outcome<MessageId> {
-        self.published += 1;
-        let id = MessageId {
+        self.publish_with(exchange, key, mandatory, &OwnedTable::new())
+            .await
+    }
+
+    /// The message that it publishes next.
+    pub(crate) fn next_id(&self) -> MessageId {
+        MessageId {
             publisher: self.publisher,
-            number: self.published,
-        };
+            number: self.published + 1,
+        }
+    }
+
+    /// Publishes the next message with headers.
+    pub(crate) async fn publish_with(
+        &mut self,
+        exchange: &str,
+        key: &str,
+        mandatory: bool,
+        headers: &OwnedTable,
+    ) -> Outcome<MessageId> {
+        let id = self.next_id();
+        self.published += 1;
         self.oracle
             .state()
             .messages
@@ -369,6 +386,9 @@ impl Client {
         let mut properties = Vec::new();
         Properties {
             delivery_mode: Some(2),
+            headers: Table::parse(&headers.to_bytes())
+                .ok()
+                .filter(|h| !h.is_empty()),
             ..Properties::default()
         }
         .encode(&mut properties);
@@ -398,6 +418,11 @@ impl Client {
     #[must_use]
     pub fn unconfirmed(&self) -> usize {
         self.unconfirmed.len()
+    }
+
+    /// Whether something has come unasked that was not taken yet.
+    pub(crate) fn has_events(&self) -> bool {
+        !self.events.is_empty()
     }
 
     /// Nothing came although something must: the node did not answer in time.

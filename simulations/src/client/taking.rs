@@ -24,11 +24,16 @@ const CONSUMER: &str = "it";
 impl Client {
     /// Consumes from a queue with so many messages unacknowledged at most (0: any number).
     pub async fn consume(&mut self, queue: &str, prefetch_count: u16) -> Outcome<()> {
+        self.consume_as(CONSUMER, queue, prefetch_count).await
+    }
+
+    /// The same under a tag, for a client with more than one consumer.
+    pub async fn consume_as(&mut self, tag: &str, queue: &str, prefetch_count: u16) -> Outcome<()> {
         self.prefetch(prefetch_count).await?;
         self.call(
             BasicConsume {
                 queue: short(queue),
-                consumer_tag: short(CONSUMER),
+                consumer_tag: short(tag),
                 ..BasicConsume::default()
             },
             "basic.consume-ok",
@@ -235,11 +240,16 @@ impl Client {
 
     /// Puts a delivery back.
     pub async fn requeue(&mut self, delivery_tag: u64) -> Outcome<()> {
-        self.settles(delivery_tag, false, true);
+        self.reject(delivery_tag, true).await
+    }
+
+    /// Rejects a delivery.
+    pub async fn reject(&mut self, delivery_tag: u64, requeue: bool) -> Outcome<()> {
+        self.settles(delivery_tag, false, requeue);
         self.tell(
             BasicReject {
                 delivery_tag,
-                requeue: true,
+                requeue,
             },
             "reject",
         )

@@ -16,6 +16,7 @@ mod memory;
 mod messages;
 mod moves;
 mod patterns;
+mod rules;
 mod space;
 mod stakes;
 
@@ -33,11 +34,12 @@ pub use messages::{Delivery, Messages};
 pub use moves::Moves;
 pub(crate) use moves::Seen as SeenShard;
 pub use patterns::matches;
+pub use rules::Rules;
 pub use space::Space;
 pub use stakes::Stake;
 
 /// Names of all invariants, and what they say.
-pub const ALL: [(&str, &str); 20] = [
+pub const ALL: [(&str, &str); 21] = [
     (
         Digests::NAME,
         "tables of equal applied index have equal digests",
@@ -69,6 +71,10 @@ pub const ALL: [(&str, &str); 20] = [
     (
         Inspections::NAME,
         "a consumer whose node lives and has no fault is counted, what it holds is neither ready nor purged, and its queue is not deleted as unused or empty",
+    ),
+    (
+        Rules::NAME,
+        "no message is lost on its way to a dead-letter queue, delivered after its death or before its time, or confirmed by a queue that refused it; one consumer is active",
     ),
     (
         Leaders::NAME,

@@ -9,6 +9,7 @@ mod exclusive;
 mod hash;
 mod inspect;
 mod publish;
+mod rules;
 mod topology;
 pub(crate) mod traffic;
 
@@ -36,11 +37,13 @@ pub enum Workload {
     Contend,
     /// Asks about its own queues in use: counts, purges, conditional deletions.
     Inspect,
+    /// Tries the rules of queues: times, lengths, dead letters, a single active consumer.
+    Rules,
 }
 
 impl Workload {
     /// All sorts.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -48,6 +51,7 @@ impl Workload {
         Self::Hash,
         Self::Contend,
         Self::Inspect,
+        Self::Rules,
     ];
 
     /// Its name, for people.
@@ -61,6 +65,7 @@ impl Workload {
             Self::Hash => "hash",
             Self::Contend => "contend",
             Self::Inspect => "inspect",
+            Self::Rules => "rules",
         }
     }
 
@@ -73,7 +78,7 @@ impl Workload {
             | Self::Exclusive
             | Self::Hash
             | Self::Contend => false,
-            Self::Inspect => true,
+            Self::Inspect | Self::Rules => true,
         }
     }
 }
@@ -141,6 +146,7 @@ impl Worker {
             Workload::Hash => hash::run(&mut self).await,
             Workload::Contend => contend::run(&mut self).await,
             Workload::Inspect => inspect::run(&mut self).await,
+            Workload::Rules => rules::run(&mut self).await,
         }
         self.oracle.client_done();
     }
