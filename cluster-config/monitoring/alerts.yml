@@ -88,6 +88,22 @@ groups:
           summary: "{{ $labels.instance }} uses more than four fifths of its file descriptors"
           description: "Each connection takes one. Raise LimitNOFILE, or find out who opens so many connections."
 
+      - alert: WarrenOldMessages
+        expr: warren_queue_oldest_message_age_seconds > 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A message has waited for {{ $value | humanizeDuration }} in a queue of {{ $labels.instance }}"
+          description: "`warrenctl queue list --sort -oldest_message_age_ms` names the queue first. Its consumers are gone or too slow, or it is paused."
+
+      - alert: WarrenParkedMessages
+        expr: warren_queue_messages_parked > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queues of {{ $labels.instance }} have {{ $value }} parked messages"
+          description: "They died and had nowhere to go. `warrenctl health` names the queues, and `warrenctl queue parked QUEUE` shows, returns, moves or deletes the messages."
+
       - alert: WarrenUnroutable
         expr: rate(rabbitmq_channel_messages_unroutable_dropped_total[5m]) > 0
         for: 10m

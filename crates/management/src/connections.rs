@@ -440,10 +440,15 @@ fn consumer(seen: &Seen, consumer: &ConsumerInfo, table: &warren_routing::Table)
         "exclusive": consumer.exclusive,
         "prefetch_count": consumer.prefetch,
         "arguments": crate::arguments::to_json(&consumer.arguments),
-        // None: deliveries may be held for ever.
-        "consumer_timeout": 0,
-        "active": consumer.active,
-        "activity_status": if consumer.active { "up" } else { "suspected_down" },
+        // 0: deliveries may be held for ever.
+        "consumer_timeout": consumer.timeout_ms.or_else(|| table.rules(&queue).consumer_timeout_ms).unwrap_or(0),
+        "active": consumer.active && consumer.single_active != Some(false),
+        "activity_status": match (consumer.active, consumer.single_active) {
+            (false, _) => "suspected_down",
+            (true, None) => "up",
+            (true, Some(true)) => "single_active",
+            (true, Some(false)) => "waiting",
+        },
         "channel_details": {
             "connection_name": seen.info.name,
             "name": channel_name(seen, consumer.channel),

@@ -1,21 +1,22 @@
 //! What of definitions is kept and shown, and has no effect here: known in one place, for the reports of imports and for those who declare something.
 //!
-//! Whoever gives an argument or a policy's key an effect adds it here.
+//! The rules of queues are the routing table's to know; only what acts elsewhere is listed here.
 
 use crate::{arguments, vhosts};
 use axum::http::{HeaderMap, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use serde_json::Value;
 use warren_model::Definition;
+use warren_routing::{DELAYED, DELAYED_TYPE, is_rule_argument, is_rule_key};
 
-/// Arguments of queues that have an effect.
+/// Arguments of queues that have an effect without being rules.
 const OF_QUEUES: [&str; 2] = ["x-queue-type", "x-quorum-initial-group-size"];
 /// An argument of every exchange.
 const ALTERNATE: &str = "alternate-exchange";
 /// Arguments of exchanges of the type [`HASHING`].
 const OF_HASHING: [&str; 2] = ["hash-header", "hash-property"];
 const HASHING: &str = "x-consistent-hash";
-/// Keys of policies that have an effect.
+/// Keys of policies that have an effect without being rules.
 const OF_POLICIES: [&str; 2] = [ALTERNATE, "target-group-size"];
 
 /// Names what of that which was put has no effect.
@@ -30,13 +31,18 @@ pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
     match definition {
         // Names without the prefix are somebody's notes.
         Definition::Queue(queue) => names(&queue.arguments, |name| {
-            !name.starts_with("x-") || OF_QUEUES.contains(&name)
+            !name.starts_with("x-") || OF_QUEUES.contains(&name) || is_rule_argument(name)
         }),
         // RabbitMQ's own arguments of exchanges have no prefix that would tell them from notes.
         Definition::Exchange(exchange) => names(&exchange.arguments, |name| {
-            name == ALTERNATE || exchange.kind == HASHING && OF_HASHING.contains(&name)
+            let may_hash = [HASHING, DELAYED].contains(&&*exchange.kind);
+            name == ALTERNATE
+                || may_hash && OF_HASHING.contains(&name)
+                || exchange.kind == DELAYED && name == DELAYED_TYPE
         }),
-        Definition::Policy(policy) => names(&policy.definition, |name| OF_POLICIES.contains(&name)),
+        Definition::Policy(policy) => names(&policy.definition, |name| {
+            OF_POLICIES.contains(&name) || is_rule_key(name)
+        }),
         Definition::Parameter { parameter, .. } if parameter.component == vhosts::COMPONENT => {
             Vec::new()
         }

@@ -22,7 +22,7 @@ use std::time::Duration;
 use warren_node::{Draft, Node, PublishError};
 
 /// After so many bytes of bodies, no more messages are got for one answer.
-const GOT_BYTES_MAX: usize = 16 << 20;
+pub(crate) const GOT_BYTES_MAX: usize = 16 << 20;
 /// What is kept of a session's time for settling what was got.
 const SETTLING: Duration = Duration::from_secs(2);
 
@@ -137,40 +137,45 @@ impl Asked {
     }
 
     fn described(&self, got: Got) -> Value {
-        let Got {
-            redelivered,
-            exchange,
-            routing_key,
-            message_count,
-            properties,
-            mut body,
-        } = got;
-        let payload_bytes = body.len();
-        body.truncate(self.truncate.unwrap_or(usize::MAX));
-        let text = if self.base64 {
-            Err(body)
-        } else {
-            String::from_utf8(body).map_err(std::string::FromUtf8Error::into_bytes)
-        };
-        let (payload, payload_encoding) = match text {
-            Ok(text) => (text, "string"),
-            Err(bytes) => (STANDARD.encode(bytes), "base64"),
-        };
-        json!({
-            "payload_bytes": payload_bytes,
-            "redelivered": redelivered,
-            "exchange": exchange,
-            "routing_key": routing_key,
-            "message_count": message_count,
-            "properties": properties::to_json(&properties),
-            "payload": payload,
-            "payload_encoding": payload_encoding,
-        })
+        described(got, self.base64, self.truncate)
     }
 }
 
+/// A message as RabbitMQ's API shows it, with so many bytes of its body at most.
+pub(crate) fn described(got: Got, base64: bool, truncate: Option<usize>) -> Value {
+    let Got {
+        redelivered,
+        exchange,
+        routing_key,
+        message_count,
+        properties,
+        mut body,
+    } = got;
+    let payload_bytes = body.len();
+    body.truncate(truncate.unwrap_or(usize::MAX));
+    let text = if base64 {
+        Err(body)
+    } else {
+        String::from_utf8(body).map_err(std::string::FromUtf8Error::into_bytes)
+    };
+    let (payload, payload_encoding) = match text {
+        Ok(text) => (text, "string"),
+        Err(bytes) => (STANDARD.encode(bytes), "base64"),
+    };
+    json!({
+        "payload_bytes": payload_bytes,
+        "redelivered": redelivered,
+        "exchange": exchange,
+        "routing_key": routing_key,
+        "message_count": message_count,
+        "properties": properties::to_json(&properties),
+        "payload": payload,
+        "payload_encoding": payload_encoding,
+    })
+}
+
 /// A number that may be given as text, too.
-fn number(body: &Body, key: &str) -> Result<Option<u64>, Error> {
+pub(crate) fn number(body: &Body, key: &str) -> Result<Option<u64>, Error> {
     let number = match body.0.get(key) {
         None | Some(Value::Null) => return Ok(None),
         Some(Value::Number(number)) => number.as_u64(),

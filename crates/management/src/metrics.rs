@@ -335,6 +335,7 @@ fn kind_of(name: &str) -> &'static str {
 }
 
 fn queues(out: &mut Exposition, counted: &BTreeMap<QueueId, (Counts, QueueStats)>) {
+    crate::queue_details::summed(out, counted.values().map(|(_, stats)| stats));
     let sum = |of: fn(&Counts) -> u64| counted.values().map(|(c, _)| of(c)).sum::<u64>();
     for (name, help, value) in [
         (
@@ -550,6 +551,10 @@ pub(crate) async fn per_object(State(node): Shared) -> Result<Response, Error> {
     }
     let mut out = Exposition::default();
     identity(&mut out, &node, "per-object");
+    crate::queue_details::each(
+        &mut out,
+        named.iter().map(|(v, q, _, stats)| (&**v, &**q, stats)),
+    );
     let gauges: [Family<Counts, u64>; 5] = [
         (
             "rabbitmq_queue_messages_ready",

@@ -15,7 +15,14 @@ use warren_node::{Node, NodeInfo, Observed};
 use warren_routing::{NodeRecord, Table};
 
 /// What can be declared.
-const EXCHANGE_TYPES: [&str; 5] = ["direct", "fanout", "headers", "topic", "x-consistent-hash"];
+const EXCHANGE_TYPES: [&str; 6] = [
+    "direct",
+    "fanout",
+    "headers",
+    "topic",
+    "x-consistent-hash",
+    "x-delayed-message",
+];
 /// What clients may log in with, and how.
 const AUTH_MECHANISMS: [(&str, &str); 3] = [
     ("PLAIN", "User name and password"),

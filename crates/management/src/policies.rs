@@ -53,6 +53,8 @@ pub(crate) enum Origin {
 enum Takes {
     /// A whole number, from one to another.
     Number(i64, i64),
+    /// Any number from 1 to 1000.
+    Factor,
     /// A text.
     Text,
     /// One of these texts.
@@ -65,7 +67,7 @@ const fn from(least: i64) -> Takes {
 }
 
 /// All keys, up to those of RabbitMQ 4.3, and whether operators may set them.
-const KEYS: [(&str, Takes, bool); 26] = [
+const KEYS: [(&str, Takes, bool); 28] = [
     ("alternate-exchange", Takes::Text, false),
     ("message-ttl", from(0), true),
     ("expires", from(1), true),
@@ -101,7 +103,7 @@ const KEYS: [(&str, Takes, bool); 26] = [
     ),
     ("queue-mode", Takes::OneOf(&["default", "lazy"]), false),
     ("queue-version", Takes::Number(1, 2), true),
-    ("consumer-timeout", from(0), false),
+    ("consumer-timeout", from(0), true),
     ("consumer-disconnected-timeout", from(0), false),
     (
         "delayed-retry-type",
@@ -110,6 +112,8 @@ const KEYS: [(&str, Takes, bool); 26] = [
     ),
     ("delayed-retry-min", from(1), true),
     ("delayed-retry-max", from(1), true),
+    ("delayed-retry-multiplier", Takes::Factor, true),
+    ("expiry", Takes::OneOf(&["head", "exact"]), true),
     ("max-age", Takes::Text, false),
     ("stream-max-segment-size-bytes", from(0), false),
     ("stream-filter-size-bytes", Takes::Number(16, 255), false),
@@ -269,6 +273,10 @@ fn check_definition(
                     (_, i64::MAX) => format!("a whole number from {least} on"),
                     _ => format!("a whole number from {least} to {most}"),
                 },
+            ),
+            Takes::Factor => (
+                value.as_f64().is_some_and(|n| (1.0..=1000.0).contains(&n)),
+                "a number from 1 to 1000".to_owned(),
             ),
             Takes::Text => (value.is_string(), "a text".to_owned()),
             Takes::OneOf(texts) => (

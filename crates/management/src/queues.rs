@@ -12,7 +12,7 @@ use crate::growth::{self, Growth, Object};
 use crate::listing::{Chosen, Fields, Listing, Rows, Text, json};
 use crate::{
     CHANGE_DEADLINE, CHUNK, PEERS_DEADLINE, Shared, arguments, change_for, check_name, connections,
-    effects, policies, put_status,
+    effects, policies, put_status, queue_details,
 };
 use axum::Extension;
 use axum::extract::State;
@@ -232,7 +232,7 @@ impl Queues {
             fields.put("leader", || node);
         }
         if runs && self.detail != Detail::Nothing {
-            self.put_numbers(queue.id, fields);
+            self.put_numbers(queue, fields);
         }
         if runs && self.detail == Detail::All {
             self.put_growth(queue.id, fields);
@@ -265,16 +265,22 @@ impl Queues {
         fields.put("online", || names(members().filter(runs)));
     }
 
-    fn put_numbers(&self, queue: QueueId, fields: &mut impl Fields) {
+    fn put_numbers(&self, queue: &QueueView<'_>, fields: &mut impl Fields) {
         // Of a queue that has not been used, its owner knows nothing.
-        let (counts, stats) = self.counts.queues.get(&queue).copied().unwrap_or_default();
+        let (counts, stats) = self
+            .counts
+            .queues
+            .get(&queue.id)
+            .copied()
+            .unwrap_or_default();
         fields.put("messages", || counts.ready + counts.unacked);
         fields.put("messages_ready", || counts.ready);
         fields.put("messages_unacknowledged", || counts.unacked);
         if self.detail == Detail::Totals {
             return;
         }
-        fields.put("message_bytes", || counts.bytes);
+        let now_ms = (self.node.settings().wall_clock_ms)();
+        queue_details::put(queue.place, stats.details(), now_ms, fields);
         fields.put("consumers", || counts.consumers);
         if fields.wants("message_stats") {
             let stats = stats.messages();
@@ -294,10 +300,11 @@ pub(crate) async fn get(
     Extension(growth): Extension<Growth>,
     Names((vhost, name)): Names<(String, String)>,
 ) -> Result<Response, Error> {
-    let id = {
+    let (id, rules) = {
         let table = node.metadata().table().read();
         let queue = table.queue(&vhost, &name);
-        queue.ok_or_else(|| none(&vhost, &name))?.id
+        let queue = queue.ok_or_else(|| none(&vhost, &name))?;
+        (queue.id, queue_details::rules(&table, &queue))
     };
     let queues = Queues::uncounted(&node, growth)
         .counted(&[id], Detail::All)
@@ -308,6 +315,7 @@ pub(crate) async fn get(
     if text.rows() == 0 {
         return Err(none(&vhost, &name));
     }
+    text.put("rules", || rules);
     text.put("consumer_details", || consumers);
     Ok(json(text.take()))
 }

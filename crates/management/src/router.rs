@@ -12,6 +12,7 @@ use crate::{
     permissions, policies, queues, replicas, rights, spans, status, topic_permissions, users,
     vhosts,
 };
+use crate::{queue_details, shelves};
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
@@ -143,6 +144,7 @@ fn exports() -> Router<Arc<Node>> {
 fn health_checks() -> Router<Arc<Node>> {
     let checks = Router::new()
         .route("/alarms", get(checks::alarms))
+        .route("/parked-messages", get(queue_details::check_parked))
         .route("/local-alarms", get(checks::local_alarms))
         .route(
             "/certificate-expiration/{within}/{unit}",
@@ -255,6 +257,28 @@ fn in_sessions(node: &Node, bounds: &Bounds) -> Router<Arc<Node>> {
         .route(
             "/api/queues/{vhost}/{queue}/contents",
             delete(messages::purge),
+        )
+        .route(
+            "/api/queues/{vhost}/{queue}/pause",
+            put(shelves::pause).delete(shelves::pause),
+        )
+        .route("/api/queues/{vhost}/{queue}/messages", get(shelves::look))
+        .route("/api/queues/{vhost}/{queue}/move", post(shelves::move_to))
+        .route(
+            "/api/queues/{vhost}/{queue}/return",
+            post(shelves::return_home),
+        )
+        .route(
+            "/api/queues/{vhost}/{queue}/parked",
+            shelves::parked(get(shelves::look).delete(shelves::unpark)),
+        )
+        .route(
+            "/api/queues/{vhost}/{queue}/parked/return",
+            post(shelves::unpark),
+        )
+        .route(
+            "/api/queues/{vhost}/{queue}/parked/move",
+            shelves::parked(post(shelves::move_to)),
         )
         .route("/api/aliveness-test/{vhost}", get(checks::aliveness))
         .route_layer(within(BODY_BYTES_MAX));

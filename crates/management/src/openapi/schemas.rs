@@ -235,6 +235,11 @@ fn answered() -> Map<String, Value> {
             "Message",
             "payload:s payload_encoding:s payload_bytes:n redelivered:b exchange:s routing_key:s message_count:n properties:o",
         ),
+        (
+            "Peeked",
+            "payload:s payload_encoding:s payload_bytes:n redelivered:b exchange:s routing_key:s age_ms:n properties:o",
+        ),
+        ("Moved", "messages:n more:b"),
         ("Membership", "name:s node:s"),
         (
             "Cluster",
@@ -369,7 +374,7 @@ fn sent() -> Map<String, Value> {
             schema(
                 &[],
                 json!({
-                    "type": one_of(&["direct", "fanout", "headers", "topic", "x-consistent-hash"]),
+                    "type": one_of(&["direct", "fanout", "headers", "topic", "x-consistent-hash", "x-delayed-message"]),
                     "durable": flag(), "auto_delete": flag(), "internal": flag(), "arguments": any(),
                 }),
             ),
@@ -403,6 +408,23 @@ fn sent() -> Map<String, Value> {
                     "count": {"type": "integer", "minimum": 0}, "truncate": {"type": "integer", "minimum": 0},
                     "ackmode": one_of(&["ack_requeue_true", "ack_requeue_false", "reject_requeue_true", "reject_requeue_false"]),
                     "encoding": one_of(&["auto", "base64"]),
+                }),
+            ),
+        ),
+        (
+            "NewMove",
+            schema(
+                &["queue"],
+                json!({"queue": text(), "count": {"type": "integer", "minimum": 0}}),
+            ),
+        ),
+        (
+            "NewReturn",
+            schema(
+                &[],
+                json!({
+                    "reason": one_of(&["rejected", "expired", "maxlen", "delivery_limit"]), "headers": {"type": "object"}, "dry_run": {"type": "boolean"},
+                    "min_age_ms": {"type": "integer", "minimum": 0}, "max_age_ms": {"type": "integer", "minimum": 0},
                 }),
             ),
         ),

@@ -22,7 +22,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         ["++", "++", "++", "++"],
         "get overview, get cluster-name, get extensions, get feature-flags, get deprecated-features, get deprecated-features/used, get whoami,
         get health/checks/alarms, get health/checks/local-alarms, get health/checks/certificate-expiration/{within}/{unit},
-        get health/checks/port-listener/{port}, get health/checks/protocol-listener/{protocol}, get health/checks/virtual-hosts,
+        get health/checks/port-listener/{port}, get health/checks/protocol-listener/{protocol}, get health/checks/virtual-hosts, get health/checks/parked-messages,
         get health/checks/node-is-quorum-critical, get health/checks/node-is-mirror-sync-critical,
         get health/checks/metadata-store/initialized, get health/checks/metadata-store/initialized/with-data,
         get health/checks/quorum-queues-without-elected-leaders/all-vhosts,
@@ -67,6 +67,9 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         "get aliveness-test/{vhost}, put exchanges/{vhost}/{exchange}, delete exchanges/{vhost}/{exchange},
         post exchanges/{vhost}/{exchange}/publish, put queues/{vhost}/{queue}, delete queues/{vhost}/{queue},
         delete queues/{vhost}/{queue}/contents, post queues/{vhost}/{queue}/get,
+        put queues/{vhost}/{queue}/pause, delete queues/{vhost}/{queue}/pause, get queues/{vhost}/{queue}/messages,
+        post queues/{vhost}/{queue}/move, post queues/{vhost}/{queue}/return, get queues/{vhost}/{queue}/parked,
+        delete queues/{vhost}/{queue}/parked, post queues/{vhost}/{queue}/parked/return, post queues/{vhost}/{queue}/parked/move,
         post bindings/{vhost}/e/{source}/{kind}/{destination}, delete bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
     ),
     // Monitors know of all virtual hosts.

@@ -42,7 +42,7 @@ pub enum Verb {
 pub struct Declare {
     #[command(flatten)]
     exchange: InVhost,
-    /// direct, fanout, topic, headers or x-consistent-hash.
+    /// direct, fanout, topic, headers, x-consistent-hash or x-delayed-message.
     #[arg(long = "type", default_value = "direct")]
     kind: String,
     /// It is gone when all nodes have stopped.

@@ -32,12 +32,17 @@ const QUICK: Duration = Duration::from_secs(1);
 /// Runs the verb.
 pub fn run(context: &Context) -> Result<(), Failure> {
     let begun = Instant::now();
-    // Both at once: each may wait for a node that hangs.
-    let (answer, ring) = std::thread::scope(|scope| {
+    // All at once: each may wait for a node that hangs.
+    let (answer, ring, parked) = std::thread::scope(|scope| {
+        let parked = scope.spawn(|| parked(&context.client));
         let ring = scope.spawn(|| context.client.get("/api/ring", &[]));
         let answer = context.client.get("/api/cluster", &[]);
         let ring = ring.join().unwrap_or_else(|panic| resume_unwind(panic));
-        (answer, ring)
+        (
+            answer,
+            ring,
+            parked.join().unwrap_or_else(|panic| resume_unwind(panic)),
+        )
     });
     let (answer, ring) = (answer?, ring?);
     let members = cluster::members(&answer)?;
@@ -51,7 +56,8 @@ pub fn run(context: &Context) -> Result<(), Failure> {
         std::thread::sleep(HANDOVER);
         shards = Shards::of(&context.client.get("/api/ring", &[])?);
     }
-    let (reasons, warnings) = judge(&answer, &shards, &nodes);
+    let (reasons, mut warnings) = judge(&answer, &shards, &nodes);
+    warnings.extend(parked);
     let shown = json!({"healthy": reasons.is_empty(), "reasons": reasons, "warnings": warnings, "nodes": nodes});
     output::print(context.format, &shown, || {
         let mut text: String = reasons.iter().map(|line| format!("{line}\n")).collect();
@@ -75,6 +81,25 @@ pub fn run(context: &Context) -> Result<(), Failure> {
         "the cluster is not healthy: {}",
         reasons.join("; ")
     )))
+}
+
+/// A warning for each queue with parked messages. A node that cannot say is told of elsewhere, and
+/// one of an older release has none.
+fn parked(client: &Client) -> Vec<String> {
+    let check = status(client, "/api/health/checks/parked-messages").unwrap_or_default();
+    let warning = |queue: &Value| {
+        let [name, vhost, count] =
+            ["name", "vhost", "messages_parked"].map(|field| output::cell(&queue[field]));
+        format!(
+            "queue '{name}' in vhost '{vhost}' has parked messages ({count}): see `warrenctl queue parked`"
+        )
+    };
+    check["queues"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(warning)
+        .collect()
 }
 
 /// One node, by its own word, or with the problem that kept it from answering.

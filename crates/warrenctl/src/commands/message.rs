@@ -8,7 +8,7 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::listing::InVhost;
-use super::{Context, arguments, queue};
+use super::{Context, arguments, queue, shelf};
 use crate::client::{Method, exchange_segment, segment, word};
 use crate::failure::Failure;
 
@@ -33,6 +33,17 @@ pub enum Verb {
     /// Get messages from a queue; they go back unless --take is given.
     #[command(after_help = "Example: warrenctl message get orders --count 5")]
     Get(Get),
+    /// Show a queue's next messages without taking them or marking them as redelivered.
+    #[command(after_help = "Example: warrenctl message peek orders --count 5")]
+    Peek(shelf::Peek),
+    /// Move a queue's ready messages to another queue.
+    #[command(after_help = "Example: warrenctl message move orders orders.later --count 100")]
+    Move(shelf::Move),
+    /// Send a queue's dead letters back to the queues that they last died in.
+    #[command(
+        after_help = "Example: warrenctl message return orders.dead --reason rejected --dry-run"
+    )]
+    Return(shelf::Return),
     /// Take all messages that are ready out of a queue.
     #[command(after_help = "Example: warrenctl message purge orders --yes")]
     Purge(InVhost),
@@ -92,6 +103,9 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             let answer = context.client.send(Method::Post, &path, Some(&body))?;
             context.list(&answer, &path, &COLUMNS)
         }
+        Verb::Peek(options) => shelf::peek(context, options),
+        Verb::Move(options) => shelf::move_to(context, options),
+        Verb::Return(options) => shelf::return_home(context, options),
         Verb::Purge(queue) => {
             context.confirm(&format!(
                 "Take all messages out of queue '{}' in vhost '{}'",

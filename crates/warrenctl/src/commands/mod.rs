@@ -29,6 +29,7 @@ pub mod policy;
 pub mod queue;
 pub mod ring;
 pub mod routing;
+mod shelf;
 pub mod topic_permission;
 pub mod user;
 pub mod vhost;

@@ -6,7 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
 use super::listing::{self, InVhost, ListOptions};
-use super::{Context, arguments, cluster};
+use super::{Context, arguments, cluster, shelf};
 use crate::client::{Method, Request};
 use crate::failure::Failure;
 use crate::output;
@@ -59,6 +59,15 @@ pub enum Verb {
     /// Take all messages that are ready out of a queue.
     #[command(after_help = "Example: warrenctl queue purge orders --yes")]
     Purge(InVhost),
+    /// Stop a queue's deliveries until it is resumed; publishes go on.
+    #[command(after_help = "Example: warrenctl queue pause orders")]
+    Pause(InVhost),
+    /// Let a paused queue deliver again.
+    #[command(after_help = "Example: warrenctl queue resume orders")]
+    Resume(InVhost),
+    /// Show the messages that died in a queue and had nowhere to go; or return, move or delete them.
+    #[command(after_help = "Example: warrenctl queue parked orders --return")]
+    Parked(shelf::Parked),
 }
 
 /// A queue to be declared.
@@ -223,6 +232,9 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::TransferLeader(options) => transfer_leader(context, options),
         Verb::Grow(options) => cluster::revive(context, options),
         Verb::Shrink(options) => cluster::drain(context, options),
+        Verb::Pause(queue) => shelf::pause(context, queue, true),
+        Verb::Resume(queue) => shelf::pause(context, queue, false),
+        Verb::Parked(options) => shelf::parked(context, options),
         Verb::Purge(queue) => {
             context.confirm(&format!(
                 "Take all messages out of queue '{}' in vhost '{}'",

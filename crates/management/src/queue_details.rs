@@ -1,0 +1,189 @@
+//! What a queue shows beside its length: its rules, and its leader's details as fields, as metrics
+//! and as a health check.
+
+use crate::access::Access;
+use crate::exposition::Exposition;
+use crate::listing::Fields;
+use crate::{PEERS_DEADLINE, Shared, arguments, checks};
+use axum::Extension;
+use axum::extract::State;
+use axum::response::Response;
+use serde_json::{Value, json};
+use warren_model::command::Place;
+use warren_node::QueueStats;
+use warren_protocol::TableBuilder;
+use warren_queue::numbers::Details;
+use warren_routing::{QueueView, RuleSource, Table};
+
+/// A queue is idle after so long without traffic.
+const IDLE_MS: u64 = 5000;
+/// Queues that the health check names at most.
+const NAMED_MAX: usize = 100;
+
+/// Body bytes of the messages that are ready or held.
+fn message_bytes(details: &Details) -> u64 {
+    details.ready_bytes + details.unacked_bytes
+}
+
+/// A queue's details, by RabbitMQ's names where it has them.
+pub(crate) fn put(place: Place, details: &Details, now_ms: u64, fields: &mut impl Fields) {
+    let is_stored = matches!(place, Place::Shard(_));
+    for (name, number) in [
+        ("message_bytes", message_bytes(details)),
+        ("message_bytes_ready", details.ready_bytes),
+        ("message_bytes_unacknowledged", details.unacked_bytes),
+        (
+            "message_bytes_persistent",
+            message_bytes(details) * u64::from(is_stored),
+        ),
+        ("memory", details.memory_bytes),
+        ("messages_delayed", details.delayed),
+        ("messages_dead_lettering", details.dying),
+        ("messages_parked", details.parked),
+        ("oldest_message_age_ms", details.oldest_age_ms),
+    ] {
+        fields.put(name, || number);
+    }
+    fields.put("paused", || details.paused);
+    for name in ["consumer_utilisation", "consumer_capacity"] {
+        fields.put(name, || f64::from(u8::from(details.has_capacity)));
+    }
+    if details.active_ms > 0 && details.active_ms + IDLE_MS <= now_ms {
+        fields.put("idle_since", || timestamp(details.active_ms));
+    }
+}
+
+/// A time as RabbitMQ writes it.
+fn timestamp(ms: u64) -> String {
+    let at = time::OffsetDateTime::UNIX_EPOCH
+        .saturating_add(time::Duration::milliseconds(ms.cast_signed()));
+    let (hour, minute, second, milli) = at.to_hms_milli();
+    format!(
+        "{}T{hour:02}:{minute:02}:{second:02}.{milli:03}+00:00",
+        at.date()
+    )
+}
+
+/// A queue's rules, and where each comes from.
+pub(crate) fn rules(table: &Table, queue: &QueueView<'_>) -> Vec<Value> {
+    let described = |(key, value, source)| {
+        let value = arguments::to_json(TableBuilder::new().put(key, &value).as_table().as_bytes());
+        let source = match source {
+            RuleSource::Argument => "argument",
+            RuleSource::Policy => "policy",
+            RuleSource::OperatorPolicy => "operator_policy",
+        };
+        json!({"key": key, "value": value[key], "source": source})
+    };
+    table
+        .rule_sources(queue)
+        .into_iter()
+        .map(described)
+        .collect()
+}
+
+/// A gauge's name, its help, and its value for one queue.
+type Gauge = (&'static str, &'static str, fn(&Details) -> f64);
+
+const OLDEST: &str = "warren_queue_oldest_message_age_seconds";
+const GAUGES: [Gauge; 5] = [
+    (
+        OLDEST,
+        "How long the oldest ready message has waited",
+        |d| d.oldest_age_ms as f64 / 1000.0,
+    ),
+    (
+        "warren_queue_messages_delayed",
+        "Messages that wait for the end of a delay",
+        |d| d.delayed as f64,
+    ),
+    (
+        "warren_queue_messages_dead_lettering",
+        "Dead letters that their targets do not have yet",
+        |d| d.dying as f64,
+    ),
+    (
+        "warren_queue_messages_parked",
+        "Messages that died and had nowhere to go",
+        |d| d.parked as f64,
+    ),
+    (
+        "warren_queue_paused",
+        "Queues that an operator has paused",
+        |d| u8::from(d.paused).into(),
+    ),
+];
+
+/// The metrics of a node's queues together.
+pub(crate) fn summed<'a>(
+    out: &mut Exposition,
+    queues: impl Iterator<Item = &'a QueueStats> + Clone,
+) {
+    for (name, help, of) in GAUGES {
+        let together = if name == OLDEST {
+            f64::max
+        } else {
+            |a, b| a + b
+        };
+        out.gauge(
+            name,
+            help,
+            queues
+                .clone()
+                .map(|stats| of(stats.details()))
+                .fold(0.0, together),
+        );
+    }
+}
+
+/// The metrics of each queue, by virtual host and name.
+pub(crate) fn each<'a>(
+    out: &mut Exposition,
+    queues: impl Iterator<Item = (&'a str, &'a str, &'a QueueStats)> + Clone,
+) {
+    for (name, help, of) in GAUGES {
+        out.family(name, "gauge", help);
+        for (vhost, queue, stats) in queues.clone() {
+            out.sample(
+                name,
+                &[("vhost", vhost), ("queue", queue)],
+                of(stats.details()),
+            );
+        }
+    }
+}
+
+/// Fails while a queue that the user may know of has parked messages.
+pub(crate) async fn check_parked(
+    State(node): Shared,
+    Extension(access): Extension<Access>,
+) -> Response {
+    let counts = node.queue_counts(None, PEERS_DEADLINE / 2).await;
+    let table = node.metadata().table().read();
+    let parked = counts.queues.iter().filter_map(|(id, (_, stats))| {
+        let parked = Some(stats.details().parked).filter(|parked| *parked > 0)?;
+        let queue = table
+            .queue_by_id(*id)
+            .filter(|queue| access.enters(&table, queue.vhost))?;
+        Some(json!({"vhost": queue.vhost, "name": queue.name, "messages_parked": parked}))
+    });
+    let queues: Vec<Value> = parked.take(NAMED_MAX).collect();
+    if queues.is_empty() {
+        return checks::ok();
+    }
+    checks::failed(
+        "There are queues with parked messages",
+        json!({"queues": queues}),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn times_are_written_as_rabbitmq_writes_them() {
+        assert_eq!(
+            super::timestamp(1_709_168_523_004),
+            "2024-02-29T01:02:03.004+00:00"
+        );
+    }
+}

@@ -1,0 +1,212 @@
+//! The verbs of `queue` and `message` that look at a queue's messages, move them, or send them home.
+
+use serde_json::{Value, json};
+
+use super::listing::InVhost;
+use super::{Context, arguments};
+use crate::client::Method;
+use crate::failure::Failure;
+use crate::output;
+
+/// The last one is for parked messages.
+const COLUMNS: [&str; 7] = [
+    "routing_key",
+    "exchange",
+    "age_ms",
+    "payload_bytes",
+    "payload",
+    "properties",
+    "reason",
+];
+
+/// Messages to be shown.
+#[derive(Debug, clap::Args)]
+pub struct Peek {
+    #[command(flatten)]
+    queue: InVhost,
+    /// How many to show at most, up to 1000.
+    #[arg(long, default_value_t = 10)]
+    count: u32,
+    /// Show so many bytes of each body at most.
+    #[arg(long, value_name = "BYTES", default_value_t = 1000)]
+    truncate: u32,
+}
+
+/// Parked messages, and what is to be done with all of them.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("action").conflicts_with_all(["count", "truncate"]))]
+pub struct Parked {
+    #[command(flatten)]
+    shown: Peek,
+    /// Make them ready again, with a new time to live and delivery limit.
+    #[arg(long = "return", group = "action")]
+    back: bool,
+    /// Move them to this queue.
+    #[arg(long, value_name = "QUEUE", group = "action")]
+    move_to: Option<String>,
+    /// Delete them.
+    #[arg(long, group = "action")]
+    delete: bool,
+}
+
+/// Messages to be moved.
+#[derive(Debug, clap::Args)]
+pub struct Move {
+    #[command(flatten)]
+    queue: InVhost,
+    /// The queue that gets them.
+    target: String,
+    /// How many at most; all that are ready without it.
+    #[arg(long)]
+    count: Option<u64>,
+}
+
+/// Dead letters to be sent home.
+#[derive(Debug, clap::Args)]
+pub struct Return {
+    #[command(flatten)]
+    queue: InVhost,
+    /// Only those that last died for this reason.
+    #[arg(long, value_parser = ["rejected", "expired", "maxlen", "delivery_limit"])]
+    reason: Option<String>,
+    /// Only those that came to this queue at least so long ago.
+    #[arg(long, value_name = "SECONDS")]
+    older_than: Option<u32>,
+    /// Only those that came at most so long ago.
+    #[arg(long, value_name = "SECONDS")]
+    newer_than: Option<u32>,
+    /// Only those with this header; may be repeated.
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = arguments::pair)]
+    headers: Vec<(String, Value)>,
+    /// Say how many would go where, and move none.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+fn path(queue: &InVhost, what: &str) -> String {
+    format!("{}/{what}", queue.path("queues"))
+}
+
+/// Pauses a queue, or lets it deliver again.
+pub fn pause(context: &Context, queue: &InVhost, paused: bool) -> Result<(), Failure> {
+    let (method, now) = if paused {
+        (Method::Put, "is paused")
+    } else {
+        (Method::Delete, "delivers again")
+    };
+    context.change(
+        method,
+        &path(queue, "pause"),
+        None,
+        &format!("queue '{}' {now}", queue.name),
+    )
+}
+
+/// Shows ready messages.
+pub fn peek(context: &Context, options: &Peek) -> Result<(), Failure> {
+    show(context, options, "messages", &COLUMNS[..COLUMNS.len() - 1])
+}
+
+fn show(context: &Context, options: &Peek, shelf: &str, columns: &[&str]) -> Result<(), Failure> {
+    let (path, count, truncate) = (
+        path(&options.queue, shelf),
+        options.count.to_string(),
+        options.truncate.to_string(),
+    );
+    let answer = context
+        .client
+        .get(&path, &[("count", &count), ("truncate", &truncate)])?;
+    context.list(&answer, &path, columns)
+}
+
+/// Shows parked messages, or deals with them.
+pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
+    let queue = &options.shown.queue;
+    if let Some(target) = &options.move_to {
+        post(
+            context,
+            &path(queue, "parked/move"),
+            &json!({"queue": target}),
+            "moved",
+        )
+    } else if options.back {
+        post(
+            context,
+            &path(queue, "parked/return"),
+            &json!({}),
+            "returned",
+        )
+    } else if options.delete {
+        context.confirm(&format!(
+            "Delete the parked messages of queue '{}' in vhost '{}'",
+            queue.name, queue.vhost
+        ))?;
+        report(
+            context,
+            &context
+                .client
+                .send(Method::Delete, &path(queue, "parked"), None)?,
+            "deleted",
+        )
+    } else {
+        show(context, &options.shown, "parked", &COLUMNS)
+    }
+}
+
+/// Moves ready messages.
+pub fn move_to(context: &Context, options: &Move) -> Result<(), Failure> {
+    let body = json!({"queue": options.target, "count": options.count});
+    post(context, &path(&options.queue, "move"), &body, "moved")
+}
+
+/// Sends dead letters home.
+pub fn return_home(context: &Context, options: &Return) -> Result<(), Failure> {
+    let ms = |seconds: Option<u32>| seconds.map(|seconds| u64::from(seconds) * 1000);
+    let body = json!({
+        "reason": options.reason,
+        "min_age_ms": ms(options.older_than),
+        "max_age_ms": ms(options.newer_than),
+        "headers": arguments::object(&options.headers),
+        "dry_run": options.dry_run,
+    });
+    let done = if options.dry_run {
+        "would be returned"
+    } else {
+        "returned"
+    };
+    post(context, &path(&options.queue, "return"), &body, done)
+}
+
+fn post(context: &Context, path: &str, body: &Value, done: &str) -> Result<(), Failure> {
+    report(
+        context,
+        &context.client.send(Method::Post, path, Some(body))?,
+        done,
+    )
+}
+
+fn report(context: &Context, answer: &Value, done: &str) -> Result<(), Failure> {
+    output::print(context.format, answer, || {
+        let noun = if answer["messages"] == 1 {
+            "message"
+        } else {
+            "messages"
+        };
+        let mut text = format!("{} {noun} {done}\n", answer["messages"]);
+        for (field, whither) in [
+            ("queues", "to queue"),
+            ("missing", "left here: there is no queue"),
+        ] {
+            for (name, count) in answer[field].as_object().into_iter().flatten() {
+                text += &format!("  {count} {whither} '{}'\n", output::cell(&json!(name)));
+            }
+        }
+        text
+    })?;
+    if answer["more"] == true {
+        return Err(Failure::Unavailable(
+            "the time for one request is over, and messages are left: run the command again".into(),
+        ));
+    }
+    Ok(())
+}
