@@ -22,6 +22,8 @@ BINDINGS = [
     ("notify", "mail", "mail", {}), ("notify", "audit", "mail", {}), ("notify", MARKUP, MARKUP, {}),
 ]
 CONSUMED = ["billing", "audit", "shipping.standard", "mail"]
+#: The queues with traffic live in memory, so that their rates hold whatever the disk and elections do beside a browser.
+DURABLE = ["refunds", "lost-and-found", MARKUP]
 #: Exchange, routing key and the header `speed` of the messages, in turn.
 ROUND = [*[("orders", "order.paid.eu", "standard")] * 3, ("orders", "order.paid.us", "express"), ("notify", "mail", "")]
 A_SECOND = 20
@@ -32,7 +34,7 @@ def definitions(exchanges: dict[str, str], bindings: list[tuple[str, str, str, d
     queues = sorted({to for _, to, _, _ in bindings} - set(exchanges))
     return {
         "exchanges": [{"name": name, "type": kind, "durable": True} for name, kind in exchanges.items()],
-        "queues": [{"name": name, "durable": True} for name in queues],
+        "queues": [{"name": name, "durable": name in DURABLE} for name in queues],
         "bindings": [
             {"source": source, "destination": to, "destination_type": "exchange" if to in exchanges else "queue", "routing_key": key, "arguments": arguments}
             for source, to, key, arguments in bindings

@@ -79,7 +79,7 @@ impl QueueCounts {
 
 impl Node {
     /// What this node says of these queues; of all its queues that are in use if none are named.
-    async fn counts_here(&self, ids: Option<Vec<QueueId>>) -> Told {
+    pub(crate) async fn counts_here(&self, ids: Option<Vec<QueueId>>) -> Told {
         let mut replies = Vec::new();
         self.to_all_lanes(|| {
             let (sender, receiver) = oneshot::channel();

@@ -142,12 +142,14 @@ def test_queues_are_found_and_sorted_by_keyboard(tab):
     tab.page.reload()
     expect(names).to_have_text(["shipping.standard", "shipping.express"])
     names.first.press("Enter")
+    expect(tab.main.locator("h1")).to_have_text("shipping.standard")
+
+
+def test_every_node_knows_the_lag_of_replicas(cluster, tab):
+    tab.go("queues", "/", "refunds")
     expect(tab.rows(within=tab.card("Replicas"))).to_have_text([re.compile(r"(leader|follower)\d+$")] * 3)
-
-
-def test_every_node_knows_the_lag_of_replicas(cluster):
     for node in cluster.all():
-        eventually(lambda: len(cluster.api(node).get("queues", "quorum", "/", "billing", "status")["lags"]) == 3, 30)
+        eventually(lambda: len(cluster.api(node).get("queues", "quorum", "/", "refunds", "status")["lags"]) == 3, 30)
 
 
 def test_the_way_of_a_message_lights_up(tab):

@@ -3,7 +3,7 @@
 
 use crate::extract::{Names, Parameters};
 use crate::listing::aside;
-use crate::{CHUNK, PEERS_DEADLINE, Shared, arguments, bindings};
+use crate::{CHUNK, NAME_BYTES_MAX, PEERS_DEADLINE, Shared, arguments, bindings};
 use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
@@ -87,8 +87,18 @@ fn rate(stats: &MessageStats, name: &str) -> f64 {
     stats.get(name).map_or(0.0, |rated| rated.rate)
 }
 
+/// A binding's key; its arguments if it has none, as at a headers exchange.
 fn key(binding: &BindingCopy) -> String {
-    String::from_utf8_lossy(&binding.key).into_owned()
+    if !binding.key.is_empty() {
+        return String::from_utf8_lossy(&binding.key).into_owned();
+    }
+    let arguments = arguments::to_json(&binding.arguments);
+    let fields = arguments.as_object().into_iter().flatten();
+    let pairs: Vec<_> = fields
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    let text = pairs.join(" ");
+    text[..text.floor_char_boundary(NAME_BYTES_MAX)].to_owned()
 }
 
 /// All but the default exchange, without traffic and ends.

@@ -81,7 +81,7 @@ async fn history_has_only_what_the_user_may_see() {
         .await;
     tokio::spawn(guest.node.clone().record_history());
     let sampled = async {
-        while guest.node.history().is_empty() {
+        while guest.node.history().iter().all(|sample| sample.partial) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };

@@ -61,7 +61,19 @@ export function facts(all) {
 
 /** @param {Fields} all */
 export function fieldTable(all) {
-  return facts(Object.fromEntries(Object.entries(all).map(([k, v]) => [k, code(plain(v))])));
+  return facts(Object.fromEntries(Object.entries(all).map(([k, v]) => [k, nested(v)])));
+}
+
+/** @param {unknown} value Tables, and lists of them as `x-death` is one, are shown by field. */
+function nested(value) {
+  const items = [value].flat();
+  const tables = items.filter((item) => item instanceof Object);
+  if (!items.length || tables.length < items.length) return code(plain(value));
+  return h(
+    "div",
+    "stack",
+    tables.map((table) => pairs(/** @type {Fields} */ (table))),
+  );
 }
 
 /** @param {Fields} all */

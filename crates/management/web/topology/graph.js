@@ -93,7 +93,7 @@ export class Graph {
     }
     const match = verdicts.find(({ matched }) => matched);
     const label =
-      (match?.routing_key ?? end.keys[0]) + (end.bindings > 1 ? ` +${end.bindings - 1}` : "");
+      (match?.routing_key || end.keys[0]) + (end.bindings > 1 ? ` +${end.bindings - 1}` : "");
     connect(from, to, {
       label,
       lit: !!match,

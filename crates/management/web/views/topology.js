@@ -13,7 +13,7 @@ import { card, code, empty, heading, notice, pairs } from "../parts/widgets.js";
 import { Graph } from "../topology/graph.js";
 import { picture } from "../topology/picture.js";
 
-const VERDICTS_MAX = 30;
+const VERDICTS_MAX = 15;
 
 /** @typedef {{vhost: string, topology: Topology, trace: Explanation | undefined}} Data */
 

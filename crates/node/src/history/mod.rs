@@ -110,7 +110,7 @@ pub struct Load {
 pub struct Sample {
     /// The time when it was taken.
     pub at: Instant,
-    /// Whether the part of a node that was up is missing.
+    /// Whether a node's part is missing, or a shard had not exactly one leader to count it.
     pub partial: bool,
     /// All queues. Rates are the clients': a publish counts once, however many queues it reaches.
     pub all: Figures,
@@ -163,9 +163,14 @@ impl Node {
                 .await
         };
         let observed = self.of_all(ask).await;
+        let readings = observed.answers.iter();
+        let mut led: Vec<u16> = readings.flat_map(|(_, of)| &of.led).copied().collect();
+        led.sort_unstable();
+        let cluster = self.metadata().table().read().cluster();
+        let shards = cluster.map_or(0, |(_, shards)| shards);
         let mut sample = Sample {
             at,
-            partial: !observed.silent.is_empty(),
+            partial: !observed.silent.is_empty() || !led.into_iter().eq(0..shards),
             all: Figures::default(),
             vhosts: Busiest::default(),
             queues: Busiest::default(),

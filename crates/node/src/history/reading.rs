@@ -1,7 +1,7 @@
 //! One node's part of a sample: its counters now, against those of its last reading.
 
 use super::{Busiest, Figures, Load, Sample};
-use crate::counts::Flow;
+use crate::QueueStats;
 use crate::node::Node;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -24,6 +24,8 @@ pub(crate) struct Reading {
     vhosts: Busiest<String>,
     queues: Busiest<u64>,
     pub(super) load: Load,
+    /// The shards whose queues were counted.
+    pub(super) led: Vec<u16>,
 }
 
 impl Reading {
@@ -31,6 +33,22 @@ impl Reading {
         sample.all += self.all;
         sample.vhosts.add(&self.vhosts);
         sample.queues.add(&self.queues);
+    }
+}
+
+/// Messages so far, of a queue or of all clients.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Flow {
+    publish: u64,
+    deliver_get: u64,
+}
+
+impl Flow {
+    fn of(stats: &QueueStats) -> Self {
+        Self {
+            publish: stats.total.publish,
+            deliver_get: stats.total.deliver_get,
+        }
     }
 }
 
@@ -54,22 +72,22 @@ impl Node {
     }
 
     async fn read_after(&self, last: &Last) -> Last {
-        let counted: Vec<_> = self.own_queue_counts().await.into_iter().collect();
+        let told = self.counts_here(None).await;
         let (at, clients) = (Instant::now(), self.flow_of_clients());
         let over = at - last.at.unwrap_or(self.started());
         let seconds = over.as_secs_f32().max(f32::EPSILON);
         let mut all = rates(clients, last.clients, seconds);
         let (mut vhosts, mut queues) = (BTreeMap::<String, Figures>::new(), Vec::new());
-        for chunk in counted.chunks(CHUNK) {
+        for chunk in told.queues.chunks(CHUNK) {
             tokio::task::yield_now().await;
             let table = self.metadata().table().read();
-            for (id, (counts, stats)) in chunk {
+            for (id, counts, stats) in chunk {
                 let before = last.queues.get(id).copied().unwrap_or_default();
                 let figures = Figures {
                     ready: counts.ready,
                     unacked: counts.unacked,
                     consumers: counts.consumers,
-                    ..rates(stats.total, before, seconds)
+                    ..rates(Flow::of(stats), before, seconds)
                 };
                 if figures.weight() > 0.0
                     && let Some(queue) = table.queue_by_id(*id)
@@ -85,13 +103,17 @@ impl Node {
         let ticks = processor_ticks.saturating_sub(last.processor_ticks);
         let links = self.links().into_iter();
         let round_trips = links.map(|link| (link.peer, link.rtt.as_secs_f32() * 1000.0));
-        let totals = counted.iter().map(|(id, (_, stats))| (*id, stats.total));
+        let totals = told
+            .queues
+            .iter()
+            .map(|(id, _, stats)| (*id, Flow::of(stats)));
         Last {
             at: Some(at),
             reading: Reading {
                 all,
                 vhosts: Busiest::of(vhosts.into_iter().collect()),
                 queues: Busiest::of(queues),
+                led: told.led.iter().map(|shard| shard.0).collect(),
                 load: Load {
                     processors_used: ticks as f32 / TICKS_A_SECOND / seconds,
                     round_trips_ms: round_trips.collect(),
@@ -112,7 +134,6 @@ impl Node {
         Flow {
             publish: total("publish"),
             deliver_get: delivered.into_iter().map(total).sum(),
-            ..Flow::default()
         }
     }
 }
