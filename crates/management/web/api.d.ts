@@ -123,6 +123,8 @@ export type Message = {
   payload_encoding: string;
   reason?: string;
 };
+export type Handled = { messages: number; more: boolean };
+export type Returned = Handled & Record<"queues" | "missing", Record<string, number>>;
 export type Binding = {
   vhost: string;
   source: string;

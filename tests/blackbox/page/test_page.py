@@ -129,6 +129,76 @@ def test_a_queue_and_an_exchange_from_declaration_to_deletion(api, vhost, tab):
     assert status(api, "queues", vhost, MARKUP) == 404
 
 
+def take(api, vhost, queue, ackmode):
+    return eventually(lambda: api.post("queues", vhost, queue, "get", body={"count": 1, "ackmode": ackmode, "encoding": "auto"}), 30)[0]
+
+
+def holds(api, vhost, queue, **fields):
+    eventually(lambda: fields.items() <= api.get("queues", vhost, queue).items(), 30, f"{queue} has {fields}")
+
+
+def test_messages_are_looked_at_returned_and_moved(api, vhost, tab):
+    api.put("queues", vhost, "dead", body={"durable": True})
+    api.put("queues", vhost, "work", body={"durable": True, "arguments": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}})
+    api.put("policies", vhost, "hour", body={"pattern": "work", "definition": {"message-ttl": 3_600_000}})
+    api.put("operator-policies", vhost, "cap", body={"pattern": "work", "definition": {"max-length": 99}})
+    tab.go("queues", vhost, "work")
+    for rule, source in (("dead-letter-routing-key dead", "argument"), ("message-ttl 3600000", "policy hour"), ("max-length 99", "operator policy cap")):
+        expect(tab.rows(rule).locator("td").last).to_have_text(source)
+    tab.press("Publish")
+    tab.submit(Payload=MARKUP, Headers=f"note = {MARKUP}\nid = 9007199254740993")
+    expect(tab.card("Details")).to_contain_text(re.compile(r"Oldest message\d.*go to amq.default with key dead"))
+    tab.press("Pause")
+    holds(api, vhost, "work", paused=True, messages=1)
+    tab.press("Look")
+    expect(tab.card("Messages").locator("pre")).to_have_text(MARKUP)
+    expect(tab.card("Messages")).to_contain_text("9007199254740993")
+    tab.shoot("queue-messages")
+    tab.press("Resume")
+    assert not take(api, vhost, "work", "reject_requeue_false")["redelivered"], "a look leaves no mark"
+    holds(api, vhost, "dead", messages=1)
+    tab.go("queues", vhost, "dead")
+    tab.press("Return dead letters")
+    expect(tab.dialog.locator("td")).to_have_text(["work", "1"])
+    holds(api, vhost, "dead", messages=1)
+    tab.submit()
+    holds(api, vhost, "work", messages_ready=1)
+    holds(api, vhost, "dead", messages=0)
+    tab.go("queues", vhost, "work")
+    tab.press("Move")
+    tab.submit(To_queue="dead", How_many="1")
+    holds(api, vhost, "dead", messages=1)
+
+
+def test_parked_messages_are_told_of_and_dealt_with(api, vhost, tab):
+    api.put("queues", vhost, "other", body={"durable": True})
+    api.put("queues", vhost, "work", body={"durable": True, "arguments": {"x-dead-letter-exchange": "amq.direct"}})
+    for _ in range(2):
+        api.post("exchanges", vhost, "amq.default", "publish", body={"routing_key": "work", "properties": {}, "payload": "p", "payload_encoding": "string"})
+
+    def park_one():
+        take(api, vhost, "work", "reject_requeue_false")
+        holds(api, vhost, "work", messages_parked=1)
+        tab.page.reload()
+
+    park_one()
+    tab.main.get_by_role("link", name="their queues").click()
+    expect(tab.main.locator("h1")).to_have_text("Queues")
+    tab.rows().first.get_by_role("link", name="work").click()
+    parked = tab.card("Parked messages")
+    tab.press("Look", parked)
+    expect(parked).to_contain_text("rejected")
+    tab.press("Return to the queue")
+    holds(api, vhost, "work", messages_parked=0, messages_ready=2)
+    park_one()
+    tab.press("Move", parked)
+    tab.submit(To_queue="other")
+    holds(api, vhost, "other", messages=1)
+    park_one()
+    tab.destroy("Discard", "1 parked message of queue “work”")
+    holds(api, vhost, "work", messages_parked=0, messages_ready=0)
+
+
 def test_queues_are_found_and_sorted_by_keyboard(tab):
     tab.go("queues")
     tab.page.keyboard.type("/ship")

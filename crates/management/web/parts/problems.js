@@ -1,7 +1,9 @@
 // The cluster's troubles in words, each with its remedy; the worst come first.
 
+import { h } from "../lib/dom.js";
 /** @import { History, Member, Overview, Ring } from "../api.js" */
 import { bytes, counted, number, rate } from "../lib/format.js";
+import { address } from "../lib/view.js";
 import { link, notice } from "./widgets.js";
 
 /** A queue without a consumer is worth a word from this length on. */
@@ -21,6 +23,7 @@ export const CHECKS = [
   "health",
   "health/checks/alarms",
   "health/checks/certificate-expiration/2/weeks",
+  "health/checks/parked-messages",
 ];
 
 /** @param {Findings} findings */
@@ -126,7 +129,15 @@ function* ofNode(node, nodes) {
 }
 
 /** @param {Findings} findings */
-function* ofMessages({ overview, history }) {
+function* ofMessages({ overview, history, checks: [, , , parked] }) {
+  if (parked) {
+    const href = `${address("queues")}?sort=messages_parked&reverse=true`;
+    yield notice("warn", "Messages are parked", [
+      "They could be neither delivered nor dead-lettered. Open ",
+      h("a", { href }, "their queues"),
+      " to return, move or discard them.",
+    ]);
+  }
   const dropped = rate(overview.message_stats, "drop_unroutable");
   if (dropped >= 0.1)
     yield notice("warn", `Messages that reach no queue are dropped: ${number(dropped)} a second`, [

@@ -1,6 +1,6 @@
 // The buttons that act on a queue and its messages, as far as the user may press them.
 
-/** @import { Permitted, Queue } from "../api.js" */
+/** @import { Handled, Permitted, Queue, Returned } from "../api.js" */
 import { path, post, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { counted, number } from "../lib/format.js";
@@ -17,8 +17,9 @@ const REASONS = [["", "Any"], "rejected", "expired", "maxlen", "delivery_limit"]
 const target = (queue, below = "") => path`queues/${queue.vhost}/${queue.name}` + below;
 /** @param {Queue} queue */
 const named = (queue) => `queue “${queue.name}” in ${queue.vhost}`;
-/** @param {string} verb @param {{messages: number}} answer */
-const outcome = (verb, { messages }) => `${verb} ${counted(messages, "message")}.`;
+/** @param {string} verb @param {Handled} answer */
+const outcome = (verb, { messages, more }) =>
+  `${verb} ${counted(messages, "message")}.${more ? " Time ran out: repeat it for the rest." : ""}`;
 
 /** @param {Queue} queue @param {Permitted} may */
 export function queueActions(queue, may) {
@@ -46,12 +47,21 @@ export function messageActions(queue, may) {
 /** @param {Queue} queue @param {Permitted} may Its user reads the queue. */
 export function parkedActions(queue, may) {
   const parked = `${counted(queue.messages_parked ?? 0, "parked message")} of ${named(queue)}`;
+  const discard = () =>
+    ask({
+      title: `Discard ${parked}?`,
+      body: h("p", "", "They are lost for good."),
+      verb: "Discard",
+      destroys: true,
+      act: async () =>
+        outcome("Discarded", await (await send("DELETE", target(queue, "/parked"))).json()),
+    });
   return [
     actionButton("Return to the queue", async () =>
       outcome("Returned", await post(target(queue, "/parked/return"))),
     ),
     may.write.includes("amq.default") && button("Move", () => move(queue, "/parked/move")),
-    destroyButton("Discard", parked, "They are lost for good.", () => target(queue, "/parked")),
+    button("Discard", discard, "danger"),
   ];
 }
 
@@ -82,7 +92,7 @@ function move(queue, route) {
 
 /** @param {Queue} queue */
 function returnDeadLetters(queue) {
-  /** @type {(reason: string, dry_run: boolean) => Promise<{messages: number, queues: Record<string, number>}>} */
+  /** @type {(reason: string, dry_run: boolean) => Promise<Returned>} */
   const run = (reason, dry_run) =>
     post(target(queue, "/return"), { reason: reason || undefined, dry_run });
   ask({
@@ -92,11 +102,19 @@ function returnDeadLetters(queue) {
       h("p", "", "Each goes back to the queue where it died."),
       select("Reason", "reason", REASONS),
     ],
-    preview: async ({ reason }) =>
-      table(Object.entries((await run(reason, true)).queues), "No message would go back.", [
-        { title: "Back to", cell: ([name]) => name },
-        { title: "Messages", count: ([, count]) => count },
-      ]),
+    preview: async ({ reason }) => homes(await run(reason, true)),
     act: async ({ reason }) => outcome("Returned", await run(reason, false)),
   });
+}
+
+/** @param {Returned} dryRun */
+function homes({ queues, missing, more }) {
+  const gone = Object.keys(missing).join(", ");
+  return [
+    table(Object.entries(queues), "No message would go back.", [
+      { title: "Back to", cell: ([name]) => name },
+      { title: more ? "Messages, at least" : "Messages", count: ([, count]) => count },
+    ]),
+    gone && h("p", "muted", `Dead letters of queues that are gone stay here: ${gone}`),
+  ];
 }

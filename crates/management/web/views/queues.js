@@ -58,6 +58,11 @@ export class QueuesView extends View {
           sort: "messages_unacknowledged",
           wide: true,
         },
+        page.items.some((q) => q.messages_parked) && {
+          title: "Parked",
+          count: (q) => q.messages_parked,
+          sort: "messages_parked",
+        },
         { title: "Consumers", count: (q) => q.consumers, sort: "consumers", wide: true },
         {
           title: "In/s",
