@@ -34,6 +34,10 @@ impl QueueStats {
             .collect()
     }
 
+    pub(crate) fn total(&self) -> &Flow {
+        &self.0.total
+    }
+
     /// How the queue is now.
     pub fn details(&self) -> &Details {
         &self.0.details

@@ -46,8 +46,8 @@ struct Flow {
 impl Flow {
     fn of(stats: &QueueStats) -> Self {
         Self {
-            publish: stats.total.publish,
-            deliver_get: stats.total.deliver_get,
+            publish: stats.total().publish,
+            deliver_get: stats.total().deliver_get(),
         }
     }
 }
