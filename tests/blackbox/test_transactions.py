@@ -82,6 +82,18 @@ def test_an_ack_frees_the_prefetch_at_the_commit(nodes, shared):
     assert ch.deliveries(1)[0].body == b"2"
 
 
+def test_a_full_queue_leaves_the_rest_of_a_commit_done(nodes):
+    """The channel is closed with 406."""
+    ch, other = transactional(nodes), nodes.channel(2)
+    ch.queue_declare("full", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    ch.queue_declare("q")
+    for queue, body in [("full", b"1"), ("full", b"2"), ("q", b"3")]:
+        ch.publish("", queue, body)
+    ch.send("tx.commit")
+    assert "partial tx completion" in ch.expect_close(406).text
+    assert (other.bodies("full"), other.bodies("q")) == ([b"1"], [b"3"])
+
+
 def test_commit_and_rollback_need_a_select(nodes):
     """406 for both."""
     for method in ("tx.commit", "tx.rollback"):

@@ -45,6 +45,8 @@ async fn a_node_tells_its_numbers_to_everybody() {
     let _amqp = Amqp::open(&api.node).await;
     assert_eq!(api.put("queues/%2F/q", json!({"durable": true})).await, 201);
     for key in ["q", "q", "nowhere"] {
+        // This counts as a connection, and the publish as none.
+        drop(Amqp::open(&api.node).await);
         let publish = json!({"properties": {}, "routing_key": key, "payload": "x", "payload_encoding": "string"});
         let (status, ..) = api.post("exchanges/%2F/amq.default/publish", publish).await;
         assert_eq!(status, 200);
@@ -52,7 +54,7 @@ async fn a_node_tells_its_numbers_to_everybody() {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     let found = loop {
         let found = samples(&nobody.text("/metrics").await);
-        // The sessions of the publishes end in their own time, and shards hear of their leaders in theirs.
+        // Sessions end in their own time, and shards hear of their leaders in theirs.
         let settled = [
             ("rabbitmq_connections", 1.0),
             ("rabbitmq_channels", 1.0),

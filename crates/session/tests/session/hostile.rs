@@ -213,11 +213,13 @@ fn some_reply(rng: &mut Rng, request: &Request) -> Reply {
             })
         }
         Request::Propose(_) => Reply::Outcome(Outcome::Done),
-        Request::Count(_) => Reply::Counts {
+        Request::Count(_) | Request::FindReplyAddress(_) => Reply::Counts {
             messages: 1,
             consumers: 1,
         },
-        Request::Consume { .. } | Request::Cancel { .. } | Request::Fence => Reply::Done,
+        Request::Consume { .. } | Request::Cancel { .. } | Request::Fence | Request::Commit => {
+            Reply::Done
+        }
         Request::Get { .. } => Reply::Empty,
         Request::Purge(_) | Request::Delete { .. } => Reply::Counted(2),
     }
