@@ -58,11 +58,14 @@ impl Queue {
             (0, Some(replicated)) => replicated.since_ms,
             (arrived_ms, _) => after(arrived_ms, seen.head.delay_ms),
         };
-        let unparked = self
-            .marks
-            .get(&seen.position)
-            .filter(|m| m.state == State::Ready);
-        arrived_ms.max(unparked.map_or(0, |mark| mark.at))
+        arrived_ms.max(self.unparked_ms(seen.position))
+    }
+
+    /// When an operator returned a parked message; 0 for others.
+    pub(super) fn unparked_ms(&self, position: u64) -> u64 {
+        let mark = self.marks.get(&position);
+        mark.filter(|mark| mark.state == State::Ready)
+            .map_or(0, |mark| mark.at)
     }
 
     /// When a message expires.

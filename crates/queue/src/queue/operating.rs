@@ -24,10 +24,7 @@ impl Queue {
                 let known = (due_ms < u64::MAX)
                     .then_some(due_ms)
                     .or_else(|| arrived_ms(position));
-                let read = || {
-                    self.see(position, context)
-                        .map(|seen| self.waiting_since_ms(&seen))
-                };
+                let read = || self.oldest_since_ms(line, position, context);
                 oldest_ms = oldest_ms.min(known.or_else(read).unwrap_or(u64::MAX));
             }
         }
@@ -46,6 +43,23 @@ impl Queue {
             paused: self.paused,
             has_capacity: self.consumers.next_able().is_some(),
         }
+    }
+
+    /// Reads the message only once, however often an idle queue is listed.
+    fn oldest_since_ms(
+        &mut self,
+        line: usize,
+        position: u64,
+        context: &mut impl Context,
+    ) -> Option<u64> {
+        let since_ms = match self.ready.lines[line].known_oldest {
+            Some((known, since_ms)) if known == position => since_ms,
+            _ => self
+                .see(position, context)
+                .map(|seen| self.waiting_since_ms(&seen))?,
+        };
+        self.ready.lines[line].known_oldest = Some((position, since_ms));
+        Some(since_ms.max(self.unparked_ms(position)))
     }
 
     /// Deliveries wait from now on, or go on.

@@ -21,6 +21,8 @@ pub(super) struct Line {
     runs: Runs,
     /// Position and deadline of the head that was last looked at, which need not be read again.
     pub(super) known_head: Option<(u64, u64)>,
+    /// Position of the message whose age was last asked for, and since when it waits.
+    pub(super) known_oldest: Option<(u64, u64)>,
 }
 
 impl Line {

@@ -584,6 +584,7 @@ fn tags_are_the_channels_and_in_use_once() {
         queue,
         subscription,
         tag,
+        ..
     } = peer.host.asked[0].2.clone()
     else {
         panic!()
