@@ -84,7 +84,7 @@ fn object(value: &Value) -> Result<Map<String, Value>, Error> {
 }
 
 /// `["max-queues", 10]`.
-fn pair(value: &Value) -> Option<(String, Value)> {
+pub(crate) fn pair(value: &Value) -> Option<(String, Value)> {
     match value.as_array()?.as_slice() {
         [Value::String(name), value] => Some((name.clone(), value.clone())),
         _ => None,

@@ -79,7 +79,7 @@ def warren(new_cluster):
 
 
 def listed(api, path, without=()):
-    rows = (row for row in api.get(*path.split("/")) if row.get("name", row.get("destination")) not in without)
+    rows = (row for row in api.get(*path.split("/")) if not any(row.get(end) in without for end in ("name", "source", "destination")))
     return sorted(json.dumps({field: row[field] for field in COMPARED[path].split()}, sort_keys=True) for row in rows)
 
 
@@ -90,11 +90,11 @@ def test_an_export_is_in_after_one_import_and_after_two(rabbit, warren, how, tmp
         rabbit.ctl("export_definitions", str(file))
     else:
         file.write_text(json.dumps(rabbit.api.get("definitions")))
-    # Some exports leave internal exchanges out.
-    has_inner = any(row["name"] == "inner" for row in json.loads(file.read_text())["exchanges"])
-    without = ["journal"] if has_inner else ["journal", "inner"]
+    # There are no streams and no tracing here, and rabbitmqctl exports no internal exchanges.
+    without = {"journal", "amq.rabbitmq.trace"} | ({"inner"} if how == "ctl" else set())
     for _ in range(2):
-        assert "queue 'journal'" in warren.run("definitions", "import", str(file), "--yes").stderr, "the stream is named"
+        told = warren.run("definitions", "import", str(file), "--yes").stderr
+        assert "queue 'journal'" in told and "amq.rabbitmq.trace" in told, "they are named"
         for path in COMPARED:
             assert listed(api, path) == listed(rabbit.api, path, without), path
         shop = api.get("vhosts", "shop")

@@ -7,6 +7,7 @@
 mod check;
 pub(crate) mod export;
 pub(crate) mod import;
+mod pairs;
 mod passed_over;
 mod read;
 mod refusals;

@@ -3,8 +3,8 @@
 //! What has no equivalent here (whatever a list of another name holds) is not dropped in silence: it is refused, unless the request
 //! says that it is to be ignored. What RabbitMQ notes of itself among the global parameters is passed over, and told in the report.
 
-use super::arguments;
 use super::refusals::Refusals;
+use super::{arguments, pairs};
 use crate::administrators::{has_tag, is_administrator};
 use crate::error::Error;
 use crate::extract::Body;
@@ -68,6 +68,7 @@ pub(super) fn definitions(
         left_out: BTreeMap::new(),
         refusals: Refusals::default(),
     };
+    pairs::restore_objects(&mut reader.lists);
     for name in ignored {
         reader.lists.remove(*name);
     }

@@ -1,0 +1,36 @@
+//! `rabbitmqctl export_definitions` writes some objects as lists of pairs, `[["max-length", 5]]`:
+//! the values of global parameters, and before RabbitMQ 4 the definitions of operator policies.
+
+use crate::limits::pair;
+use crate::policies::OPERATOR_COMPONENT;
+use serde_json::{Map, Value};
+
+/// Makes objects of them again.
+pub(super) fn restore_objects(file: &mut Map<String, Value>) {
+    for row in rows(file, "parameters") {
+        if row["component"] == OPERATOR_COMPONENT {
+            restore(row.pointer_mut("/value/definition"));
+        }
+    }
+    // Exports over HTTP name their product. In them, and in people's own files, a list is meant.
+    if file.contains_key("rabbit_version") && !file.contains_key("product_name") {
+        for row in rows(file, "global_parameters") {
+            restore(row.get_mut("value"));
+        }
+    }
+}
+
+fn rows<'a>(file: &'a mut Map<String, Value>, list: &str) -> &'a mut [Value] {
+    let rows = file.get_mut(list).and_then(Value::as_array_mut);
+    rows.map(Vec::as_mut_slice).unwrap_or_default()
+}
+
+fn restore(value: Option<&mut Value>) {
+    let Some(value) = value else { return };
+    let pairs = value.as_array().filter(|pairs| !pairs.is_empty());
+    let fields: Option<Map<String, Value>> =
+        pairs.and_then(|pairs| pairs.iter().map(pair).collect());
+    if let Some(fields) = fields {
+        *value = Value::Object(fields);
+    }
+}
