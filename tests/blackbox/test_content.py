@@ -336,9 +336,8 @@ def test_a24_expiration_is_checked(nodes, expiration, good):
     assert nodes.channel(1).bodies("q1") == []
 
 
-def test_a24_expiration_zero_is_for_waiting_consumers_only(nodes, target):
+def test_a24_expiration_zero_is_for_waiting_consumers_only(nodes):
     """expiration 0: delivered to a consumer that waits, else expired at once."""
-    target.skip_on("warren", "messages do not expire yet")
     ch = nodes.channel(1, confirm=True)
     ch.queue_declare("q1")
     assert ch.routed("", "q1", b"gone", properties={"expiration": "0"})

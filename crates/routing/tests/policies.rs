@@ -4,9 +4,10 @@
 mod world;
 
 use warren_model::command::{ApplyTo, DeclareQueue, Policy};
-use warren_model::{Command, Level, ShardId};
+use warren_model::rules::Overflow;
+use warren_model::{Command, Level, Rules, ShardId};
 use warren_protocol::{OwnedValue, Table as FieldTable};
-use warren_routing::{Applied, Table};
+use warren_routing::{Applied, Event, RuleSource, Table};
 use world::{World, args, delete_exchange, text};
 
 fn policy(name: &str, pattern: &str, priority: i64, definition: Vec<u8>) -> Policy {
@@ -413,4 +414,86 @@ fn a_policy_passes_over_queues_whose_type_lacks_one_of_its_keys() {
     assert_eq!(applying(&w, "classic"), ["max-length"]);
     let of_exchange = w.table.policy_of_exchange("/", "amq.topic");
     assert_eq!(of_exchange.policy, Some("max-age"));
+}
+
+/// A world at the level of rules, with the queue `q`.
+fn ruled(arguments: Vec<u8>) -> World {
+    let mut w = World::new();
+    w.run(Command::DeclareQueue(DeclareQueue {
+        arguments,
+        ..world::queue("q")
+    }));
+    assert_eq!(
+        rules(&w),
+        Rules::default(),
+        "not all nodes can obey them yet"
+    );
+    w.done(Command::RaiseLevel { level: 3 });
+    w
+}
+
+fn rules(world: &World) -> Rules {
+    world.table.rules(&world.table.queue("/", "q").unwrap())
+}
+
+#[test]
+fn the_lowest_limit_is_the_rule_and_its_source_is_known() {
+    let number = OwnedValue::I32;
+    let mut w = ruled(args([
+        ("x-message-ttl", number(5)),
+        ("x-max-length", number(50)),
+    ]));
+    let own = args([
+        ("message-ttl", number(9)),
+        ("max-length", number(40)),
+        ("expires", number(700)),
+    ]);
+    w.done(Command::PutPolicy(policy("p", "q", 0, own)));
+    let bound = policy("o", "q", 0, args([("expires", number(600))]));
+    w.done(Command::PutPolicy(Policy {
+        operator: true,
+        ..bound
+    }));
+    assert_eq!(w.events, [Event::RulesChanged]);
+    let merged = rules(&w);
+    assert_eq!(
+        [merged.message_ttl_ms, merged.length_max, merged.expires_ms],
+        [5, 40, 600].map(Some)
+    );
+    let sources = w.table.rule_sources(&w.table.queue("/", "q").unwrap());
+    let sources: Vec<_> = sources
+        .iter()
+        .map(|(key, _, source)| (*key, *source))
+        .collect();
+    assert_eq!(
+        sources,
+        [
+            ("message-ttl", RuleSource::Argument),
+            ("expires", RuleSource::OperatorPolicy),
+            ("max-length", RuleSource::Policy)
+        ]
+    );
+    w.done(delete("p", false));
+    assert_eq!(w.events, [Event::RulesChanged]);
+    assert_eq!(rules(&w).length_max, Some(50));
+}
+
+#[test]
+fn overflow_and_delivery_limit_follow_the_queues_type() {
+    for (kind, overflow, delivery_limit) in [
+        ("classic", Overflow::DropHead, None),
+        ("quorum", Overflow::RejectPublish, Some(20)),
+    ] {
+        let mut w = ruled(args([
+            ("x-queue-type", text(kind)),
+            ("x-overflow", text("drop-head")),
+        ]));
+        let rejecting = args([("overflow", text("reject-publish"))]);
+        w.done(Command::PutPolicy(policy("p", "q", 0, rejecting)));
+        let merged = rules(&w);
+        assert_eq!(
+            (merged.overflow, merged.delivery_limit),
+            (overflow, delivery_limit)
+        );
+    }
 }

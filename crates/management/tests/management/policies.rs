@@ -28,7 +28,7 @@ async fn what_has_no_effect_is_told_to_who_declares_it() {
         (
             "queues/%2F/q",
             arguments(misspelt),
-            Some("x-max-length,x-max-lenght,x-a%2C%C3%BC"),
+            Some("x-max-lenght,x-a%2C%C3%BC"),
         ),
         (
             "queues/%2F/r",
@@ -47,8 +47,8 @@ async fn what_has_no_effect_is_told_to_who_declares_it() {
         ),
         (
             "policies/%2F/p",
-            policy(json!({"target-group-size": 3, "max-length": 3})),
-            Some("max-length"),
+            policy(json!({"target-group-size": 3, "max-length": 3, "queue-mode": "lazy"})),
+            Some("queue-mode"),
         ),
         (
             "policies/%2F/a",
@@ -57,8 +57,8 @@ async fn what_has_no_effect_is_told_to_who_declares_it() {
         ),
         (
             "operator-policies/%2F/p",
-            policy(json!({"expires": 3})),
-            Some("expires"),
+            policy(json!({"expires": 3, "max-in-memory-length": 3})),
+            Some("max-in-memory-length"),
         ),
     ] {
         for expected in [201, 204] {

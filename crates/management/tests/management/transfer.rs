@@ -436,7 +436,7 @@ async fn a_dry_run_checks_everything_and_changes_nothing() {
     let api = ready().await;
     let definitions = json!({
         "vhosts": [{"name": "v"}],
-        "queues": [{"name": "q", "vhost": "v", "durable": true, "auto_delete": false, "arguments": {"x-max-length": 3, "mine": 1}}],
+        "queues": [{"name": "q", "vhost": "v", "durable": true, "auto_delete": false, "arguments": {"x-max-length": 3, "x-queue-mode": "lazy", "mine": 1}}],
         "bindings": [{"source": "amq.direct", "vhost": "v", "destination": "q", "destination_type": "queue", "routing_key": "k", "arguments": {}}],
     });
     let before = api.get("routing/digest").await;
@@ -450,7 +450,7 @@ async fn a_dry_run_checks_everything_and_changes_nothing() {
     expected["changes"] = counts(0, 0, 0);
     expected["changed_users"] = json!([]);
     expected["without_effect"] =
-        json!([{"object": "queue 'q' in vhost 'v'", "what": "x-max-length"}]);
+        json!([{"object": "queue 'q' in vhost 'v'", "what": "x-queue-mode"}]);
     assert_eq!(answer, expected);
     let bad = json!({"queues": [{"name": "amq.x", "vhost": "/"}]});
     let (status, ..) = api.post("definitions?dry_run=true", bad).await;
@@ -496,12 +496,16 @@ async fn an_export_of_4_is_taken_as_it_is() {
     let (status, _, report) = api.post("definitions?report=true", export.clone()).await;
     assert_eq!(status, 200, "{report}");
     let idle = report["without_effect"].as_array().unwrap();
-    for (object, what) in [
-        ("operator policy 'bounds' in vhost 'shop'", "overflow"),
-        ("policy 'shards' in vhost 'shop'", "shards-per-node"),
+    for (object, what, is_idle) in [
+        (
+            "operator policy 'bounds' in vhost 'shop'",
+            "overflow",
+            false,
+        ),
+        ("policy 'shards' in vhost 'shop'", "shards-per-node", true),
     ] {
         let told = json!({"object": object, "what": what});
-        assert!(idle.contains(&told), "{told} in {report}");
+        assert_eq!(idle.contains(&told), is_idle, "{told} in {report}");
     }
     let effective = &api.get("queues/shop/orders").await["effective_policy_definition"];
     assert_eq!(

@@ -105,7 +105,7 @@ fn acks_nacks_and_rejects_settle_what_they_name() {
                 requeue: true,
             }),
             &[15],
-            Settlement::Requeue,
+            Settlement::Fail,
         ),
         (
             Method::BasicReject(BasicReject {
@@ -290,10 +290,7 @@ fn get_says_how_many_remain() {
             requeue: true,
         },
     );
-    assert_eq!(
-        peer.calls(),
-        [Call::Settle(consumer, 30, Settlement::Requeue)]
-    );
+    assert_eq!(peer.calls(), [Call::Settle(consumer, 30, Settlement::Fail)]);
     peer.method(1, crate::peer::close_channel(200, "", (0, 0)));
     assert_eq!(
         peer.calls(),
