@@ -238,10 +238,12 @@ async fn verdict(node: &Arc<Node>, login: &Login) -> Result<Result<(), String>, 
 
 async fn identify(node: &Arc<Node>, login: Login) -> Result<(Access, Login), Error> {
     let Login { user, peer, .. } = &login;
+    // A refusal takes its time, in which the cluster may be founded.
+    let is_founded = node.metadata().table().read().cluster().is_some();
     let verdict = verdict(node, &login).await?;
     if let Err(why) = verdict {
         node.count_login(LoginOver::Http, false);
-        if node.metadata().table().read().cluster().is_none() {
+        if !is_founded {
             // Nobody could log in, whatever the password: the node has just been started.
             return Err(Error::unavailable(
                 "this node has no users yet: it has not founded or joined a cluster so far",

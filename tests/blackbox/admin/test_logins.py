@@ -6,6 +6,7 @@ import base64
 import hashlib
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
@@ -176,5 +177,21 @@ def test_a_right_password_gets_in_whoever_else_fails(new_cluster):
         assert 'user="someone"' in refused[0] and "wrong password" in refused[0]
         assert 'user="no\\nbody' in refused[-1] and "\x1b" not in node.log(), "what clients say is text"
         assert "secret" not in node.log()
+    finally:
+        cluster.stop()
+
+
+def test_a_right_password_is_never_called_wrong_while_the_cluster_is_founded(new_cluster, eventually):
+    """`warrenctl cluster await-ready` waits on 503, and gives up on 401."""
+    cluster = new_cluster(3)
+
+    def verdict(node):
+        return eventually(lambda: {node.get("whoami").status} - {503}, "the node has its users", 60)
+
+    try:
+        for node in cluster.nodes:
+            node.start()
+        with ThreadPoolExecutor(6) as pool:
+            assert list(pool.map(verdict, cluster.nodes * 2)) == [{200}] * 6
     finally:
         cluster.stop()
