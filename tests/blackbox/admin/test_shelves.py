@@ -73,7 +73,7 @@ def test_a_dead_letter_without_a_route_is_parked_and_told_of(cluster, channel, c
     rejected(channel, "q", "m")
     [parked] = eventually(lambda: ctl("queue", "parked", "q"), "it is parked")
     assert (parked["payload"], parked["reason"], ctl("queue", "show", "q")["messages_parked"]) == ("m", "rejected", 1)
-    assert "queue 'q' in vhost 'shelves' has parked messages (1)" in cluster.run("health", check=False).stdout
+    assert "queue 'q' in vhost 'shelves' has parked messages (1)" in cluster.run("cluster", "health", check=False).stdout
     assert any(b"\nwarren_queue_messages_parked 1\n" in cluster[n].get("/metrics").body for n in (1, 2, 3))
     assert ctl("queue", "parked", "q", *action)["messages"] == 1
     assert [payloads(ctl("message", "peek", queue)) for queue in ("q", "other")] == [in_q, in_other]

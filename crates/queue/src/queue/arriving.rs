@@ -191,13 +191,7 @@ impl Queue {
             && let Some(seen) = self.ready.first().and_then(|head| self.see(head, context))
         {
             self.take_ready(&seen);
-            let is_expired = self.deadline_ms(&seen) <= context.now_ms();
-            let reason = if is_expired {
-                Reason::Expired
-            } else {
-                Reason::Maxlen
-            };
-            self.die(seen.position, reason, true);
+            self.die(seen.position, Reason::Maxlen, true);
         }
     }
 }
