@@ -15,11 +15,14 @@ from pathlib import Path
 
 import pytest
 
+# The first test waits for both versions to be compressed, beside other tests' load.
+pytestmark = pytest.mark.timeout(480)
+
 RELEASE = Path(__file__).resolve().parents[3] / "target/release"
 XTASK, WARREN = os.environ.get("WARREN_XTASK", RELEASE / "xtask"), Path(os.environ.get("WARREN_BIN", RELEASE / "warren"))
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive"}
 # Without lists of packages apt is quick, and fetches nothing.
-APT = "apt-get -y -o Dir::Etc::SourceList=/dev/null -o Dir::Etc::SourceParts=/dev/null -o DPkg::NoTriggers=true -o DPkg::ConfigurePending=false"
+APT = "apt-get -y -o Dir::Etc::SourceList=/dev/null -o Dir::Etc::SourceParts=/dev/null"
 COPY = """
 mount -t tmpfs tmpfs "$1"; cd "$1"; mkdir upper work root
 mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root
@@ -30,7 +33,7 @@ ip link set lo up
 exec chroot root sh -c 'echo ready; read end'
 """
 STAND_IN = """
-rm -rf /usr/sbin/policy-rc.d /usr/bin/systemctl /etc/warren /var/lib/warren
+rm -rf /var/lib/man-db/auto-update /usr/sbin/policy-rc.d /usr/bin/systemctl /etc/warren /var/lib/warren
 mkdir -p /run/systemd/system
 printf '#!/bin/sh\\necho "$@" >> /run/asked\\n' > /usr/bin/systemctl; chmod +x /usr/bin/systemctl
 """
