@@ -4,8 +4,8 @@
 //! is linked anew. What a peer has said counts while it is linked.
 //! Cost: whether there is any alarm is one load.
 
-use crate::connection::Inbox;
 use crate::node::Node;
+use crate::sessions::connection::Inbox;
 use crate::wire::ToNode;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

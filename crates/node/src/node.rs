@@ -1,47 +1,45 @@
 //! A whole node: metadata group, links, lanes of queues and client sessions, wired together.
 //!
-//! A publish: session → [`crate::publisher`] (routes, batches) → lane of the owner, here or over a link → for a replicated queue: the log of its shard, and back →
+//! A publish: session → [`crate::sessions::publisher`] (routes, batches) → lane of the owner, here or over a link → for a replicated queue: the log of its shard, and back →
 //! session of the consumer.
-//! A declare: session → [`crate::client`] → `Metadata::propose` → applied on every node that may route → reply.
+//! A declare: session → [`crate::sessions::client`] → `Metadata::propose` → applied on every node that may route → reply.
 
 mod exclusives;
 mod first_start;
 mod sending;
+mod start;
 mod wiring;
 
+use first_start::random_bytes;
 pub(crate) use first_start::store_incarnation;
-use first_start::{first_user, identity, random_bytes};
-use wiring::Wiring;
 
+use crate::access::denials::Denials;
+use crate::access::limits::InUse;
+use crate::access::login_counts::LoginCounts;
+use crate::access::logins::Logins;
+use crate::access::roster::Roster;
+use crate::access::tickets::Tickets;
 use crate::alarms::Alarms;
-use crate::churn::Churn;
 use crate::config::{Config, Settings};
-use crate::connection::Inbox;
-use crate::denials::Denials;
-use crate::history::History;
-use crate::intake::Intake;
-use crate::lanes::{BACKED_WITHIN, Lane, LaneMessage};
-use crate::latency::{CommitLatency, Latency};
-use crate::leaders::{Leader, Leaders, Reattaching};
-use crate::limits::InUse;
-use crate::login_counts::LoginCounts;
-use crate::logins::Logins;
-use crate::meter::{MessageStats, Meter};
-use crate::older::Remedy;
-use crate::owners::{Address, CurrentOwners, LANES, Owners, lane_of, lane_of_shard};
-use crate::registry::{Certificate, Origin, Registry};
-use crate::replicas::Keeper;
-use crate::replies::Recipients;
-use crate::roster::Roster;
-use crate::tickets::Tickets;
-use crate::traffic::Traffic;
+use crate::lanes::{BACKED_WITHIN, LaneMessage};
+use crate::operators::churn::Churn;
+use crate::operators::history::History;
+use crate::operators::intake::Intake;
+use crate::operators::latency::{CommitLatency, Latency};
+use crate::operators::meter::{MessageStats, Meter};
+use crate::operators::traffic::Traffic;
+use crate::sessions::connection::Inbox;
+use crate::sessions::registry::{Certificate, Origin, Registry};
+use crate::sessions::replies::Recipients;
+use crate::shards::leaders::{Leader, Leaders, Reattaching};
+use crate::shards::older_data::Remedy;
+use crate::shards::owners::{Address, CurrentOwners, Owners, lane_of, lane_of_shard};
 use crate::wire::LastLog;
 use base64::Engine;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -50,20 +48,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
-use warren_consensus::{Editions, Metadata, OpenError, Shards, ShardsConfig};
-use warren_model::command::{PasswordHashing, Place};
+use warren_consensus::{Metadata, OpenError, Shards};
+use warren_model::command::Place;
 use warren_model::{Incarnation, NodeId, QueueRef, SessionId, ShardId};
 use warren_routing::Table;
 use warren_session::{Identity, MessageCounts};
-use warren_storage::{Space, Storage, StorageError, StorageStats};
-use warren_transport::{Hello, Network, StartError, Transport};
+use warren_storage::{Storage, StorageError, StorageStats};
+use warren_transport::{StartError, Transport};
 
 /// Version of RabbitMQ whose behaviour clients may count on.
 const COMPATIBLE_VERSION: &str = "4.3.0";
 /// The global parameter that names the cluster.
 pub const CLUSTER_NAME: &str = "cluster_name";
-/// Version of what nodes say to each other.
-const LINK_VERSION: u32 = 2;
 /// The alarm ends when this part of the limit is used.
 const ALARM_CLEAR: f64 = 0.9;
 /// Why connections of an incarnation that is over are closed.
@@ -149,164 +145,6 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node. Links and consensus run on the calling runtime, which should have little else to do, so that heartbeats and leases are
-    /// kept under load; queues run on `work`, as should [`Node::serve`].
-    // Boxed, as is what starts and stops the parts of a node: else each crate that awaits it compiles all
-    // that it awaits once more, consensus and links included.
-    pub fn start(
-        config: Config,
-        storage: Arc<dyn Storage>,
-        network: Arc<dyn Network>,
-        work: Handle,
-    ) -> BoxFuture<'static, Result<Arc<Self>, NodeError>> {
-        Self::unboxed_start(config, storage, network, work).boxed()
-    }
-
-    async fn unboxed_start(
-        config: Config,
-        storage: Arc<dyn Storage>,
-        network: Arc<dyn Network>,
-        work: Handle,
-    ) -> Result<Arc<Self>, NodeError> {
-        let mut random = match config.seed {
-            Some(seed) => StdRng::seed_from_u64(seed),
-            None => StdRng::from_os_rng(),
-        };
-        let editions = Editions::new(storage);
-        let storage = editions.storage();
-        let (id, incarnation) = identity(&*storage, &mut random)?;
-        let (lanes, inboxes): (Vec<_>, Vec<_>) =
-            (0..LANES).map(|_| mpsc::unbounded_channel()).unzip();
-        let (raft_seed, shards_seed, quic_seed) = (
-            random.next_u64(),
-            random.next_u64(),
-            config.seed.map(|_| random_bytes(&mut random)),
-        );
-        let hashing = config.settings.password_hashing;
-        let first_commands = match &config.first_user {
-            // A node that has a table founds no cluster any more, so its start need not take the time for this.
-            Some(_)
-                if hashing == PasswordHashing::Argon2id
-                    && storage.state().scan(Space::Table)?.next().is_some() =>
-            {
-                Vec::new()
-            }
-            Some((name, password)) => first_user(name, password, hashing, &mut random),
-            None => Vec::new(),
-        };
-        // Apart from the node's own randomness: nothing that can be seen depends on it.
-        let login_key = random_bytes(&mut StdRng::from_os_rng());
-        let node = Arc::new(Self {
-            id,
-            incarnation: AtomicU64::new(incarnation.0),
-            storage,
-            metadata: OnceLock::new(),
-            transport: OnceLock::new(),
-            shards: Shards::new(ShardsConfig::new(id, shards_seed), editions.clone()),
-            leaders: Leaders::default(),
-            linked: RwLock::default(),
-            keeper_kick: Notify::new(),
-            wants: Mutex::default(),
-            released: Mutex::default(),
-            unopened: Mutex::default(),
-            owners: OnceLock::new(),
-            roster: OnceLock::new(),
-            lanes,
-            sessions: RwLock::default(),
-            last_session: AtomicU64::new(0),
-            random: Mutex::new(random),
-            queued_bytes: AtomicU64::new(0),
-            low_on_memory: AtomicBool::new(false),
-            alarms: Alarms::default(),
-            registry: Registry::default(),
-            recipients: Recipients::default(),
-            messages: Mutex::new(Meter::new(Instant::now())),
-            churn: Churn::new(Instant::now()),
-            commits: Arc::default(),
-            login_counts: LoginCounts::default(),
-            tickets: Tickets::default(),
-            history: History::default(),
-            denials: Denials::default(),
-            traffic: Traffic::default(),
-            intake: Mutex::default(),
-            logins: Logins::new(login_key),
-            in_use: InUse::default(),
-            certificates: RwLock::default(),
-            started: Instant::now(),
-            resetting: AtomicBool::new(false),
-            remedy: OnceLock::new(),
-            stopping: AtomicBool::new(false),
-            work,
-            config,
-        });
-        let config = &node.config;
-        let mut group = warren_consensus::Config::new(
-            id,
-            incarnation,
-            &config.name,
-            &config.address,
-            raft_seed,
-        );
-        group.amqp = config.amqp.clone();
-        group.http = config.http.clone();
-        group.seeds = config.peers.clone();
-        group.rejoins = config.rejoins;
-        group.shards = config.shards;
-        group.knows = config.knows;
-        group.first_commands = first_commands;
-        let wiring = Arc::new(Wiring(Arc::downgrade(&node)));
-        let metadata = Metadata::open(group, editions, wiring.clone()).await?;
-        let cluster = {
-            let table = metadata.table().read();
-            let _ = node.owners.set(CurrentOwners::new(&table));
-            let _ = node.roster.set(Roster::new(&table));
-            table.cluster()
-        };
-        if let Some((_, shards)) = cluster
-            && shards != config.shards
-        {
-            tracing::warn!(
-                shards,
-                configured = config.shards,
-                "the number of shards stays what the cluster was founded with"
-            );
-        }
-        if node.metadata.set(metadata.clone()).is_err() {
-            unreachable!("a node is started once");
-        }
-        for (number, inbox) in (0..).zip(inboxes) {
-            node.work.spawn(Lane::run(node.clone(), number, inbox));
-        }
-        let hello = Hello {
-            cluster: cluster.map(|(cluster, _)| cluster),
-            node: id,
-            name: config.name.clone(),
-            incarnation,
-            address: config.address.clone(),
-            version: LINK_VERSION,
-            level: config.knows,
-        };
-        let mut links = warren_transport::Config::new(
-            config.bind,
-            hello,
-            config.tls.clone(),
-            config.peers.clone(),
-        );
-        links.rng_seed = quic_seed;
-        let transport = Transport::start(links, network, wiring).await?;
-        let _ = node.transport.set(transport.clone());
-        node.shards.start(transport.clone());
-        metadata.start(transport);
-        node.work.spawn(Keeper::run(node.clone()));
-        node.work.spawn(crate::alarms::watch_disk(node.clone()));
-        node.work.spawn(crate::limits::tell(node.clone()));
-        let standings = node.metadata().standings();
-        node.work
-            .spawn(crate::older::tend(Arc::downgrade(&node), standings));
-        tracing::info!(node = %id, name = config.name, incarnation = incarnation.0, links = %config.bind, "node started");
-        Ok(node)
-    }
-
     /// Serves one client connection until it ends.
     pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         self: Arc<Self>,
@@ -327,7 +165,7 @@ impl Node {
         stream: S,
         origin: Origin,
     ) {
-        crate::connection::serve(self, stream, origin).await;
+        crate::sessions::connection::serve(self, stream, origin).await;
     }
 
     /// Stops in good order: clients are told, leadership is handed over, the storage is synced.

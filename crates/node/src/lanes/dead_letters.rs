@@ -9,7 +9,7 @@
 
 use super::{LaneMessage, Realm};
 use crate::node::Node;
-use crate::publisher::courier::{self, Courier, Parcel};
+use crate::sessions::publisher::courier::{self, Courier, Parcel};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Proposes the deletions that leaders ask for, and answers those who wait for them.
 
 use super::{COMMAND_DEADLINE, Lane, LaneMessage, Realm};
-use crate::audit::Who;
-use crate::client::changed;
+use crate::access::audit::Who;
+use crate::sessions::client::changed;
 use crate::wire::{Answer, ToSession};
 use futures::FutureExt;
 use warren_consensus::ProposeError;

@@ -21,9 +21,9 @@ pub(crate) use leading::BACKED_WITHIN;
 pub(crate) use message::{LaneMessage, ShardMessage};
 pub(crate) use replica::Hosted;
 
-use crate::counts::Told;
 use crate::node::Node;
-use crate::owners::{lane_of, lane_of_shard};
+use crate::operators::counts::Told;
+use crate::shards::owners::{lane_of, lane_of_shard};
 use crate::wire::{Answer, Ask, Question, ToOwner};
 use dead_letters::Forwarder;
 use early::Early;

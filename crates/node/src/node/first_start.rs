@@ -1,7 +1,7 @@
 //! What a node is told by its storage, and what it makes at its first start.
 
 use super::NodeError;
-use crate::credentials::{draw_salt, hash_password};
+use crate::access::credentials::{draw_salt, hash_password};
 use rand::RngCore;
 use rand::rngs::StdRng;
 use warren_model::command::{PasswordHashing, Permission, User};

@@ -2,11 +2,11 @@
 
 use super::Node;
 use crate::alarms::Low;
-use crate::connection::Inbox;
 use crate::lanes::LaneMessage;
 use crate::lanes::ShardMessage;
-use crate::leaders::Leader;
-use crate::owners::{Address, lane_of_shard};
+use crate::sessions::connection::Inbox;
+use crate::shards::leaders::Leader;
+use crate::shards::owners::{Address, lane_of_shard};
 use crate::wire::{ToNode, ToOwner, ToSession, encode_to_node, encode_to_owner, encode_to_session};
 use std::sync::Arc;
 use warren_model::{NodeId, SessionId, ShardId};

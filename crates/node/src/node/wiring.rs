@@ -1,11 +1,11 @@
 //! What the metadata group and the links tell a node.
 
 use super::Node;
-use crate::audit;
-use crate::churn::Churned;
-use crate::connection::Inbox;
+use crate::access::audit;
 use crate::lanes::{LaneMessage, lane_at};
-use crate::replies;
+use crate::operators::churn::Churned;
+use crate::sessions::connection::Inbox;
+use crate::sessions::replies;
 use crate::wire::{FromPeer, ToNode, decode_from_peer, decode_to_session};
 use std::sync::Weak;
 use warren_consensus::Hooks;
@@ -174,8 +174,10 @@ impl Handler for Wiring {
             Lane::Shard | Lane::ShardPulse => node.shards.on_request(from, lane, frame, reply),
             Lane::Publish if replies::is_marked(&frame) => replies::answer(&node, &frame, reply),
             Lane::Publish => tracing::warn!(%from, "a peer asked where there is nothing to ask"),
-            Lane::Delivery if frame.head.is_empty() => crate::observe::answer(&node, frame, reply),
-            Lane::Delivery => crate::counts::answer(&node, frame, reply),
+            Lane::Delivery if frame.head.is_empty() => {
+                crate::operators::observe::answer(&node, frame, reply)
+            }
+            Lane::Delivery => crate::operators::counts::answer(&node, frame, reply),
         }
     }
 

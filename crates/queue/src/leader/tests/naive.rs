@@ -80,11 +80,10 @@ impl Naive {
         loop {
             let expired = self.ready.iter().position(|m| m.deadline_ms <= now_ms);
             let (at, reason) = match expired {
-                Some(0) => (0, Reason::Expired),
                 _ if self.rules.overflow == Overflow::DropHead && self.is_too_long() => {
                     (0, Reason::Maxlen)
                 }
-                Some(at) if self.rules.exact_expiry => (at, Reason::Expired),
+                Some(at) if at == 0 || self.rules.exact_expiry => (at, Reason::Expired),
                 _ => return,
             };
             self.dead.push((self.ready.remove(at).number, reason));

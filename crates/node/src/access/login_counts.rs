@@ -1,0 +1,126 @@
+//! How many logins were tried at this node, by protocol: RabbitMQ's `auth_attempts`. Only sums are kept, whatever addresses and users there are.
+//!
+//! A login over HTTP counts with each request, since each brings a password. A session that the HTTP API opens for a request counts no second time.
+
+use crate::node::Node;
+use crate::operators::observe::Question;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::NodeId;
+
+/// What clients log in over.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum LoginOver {
+    /// AMQP 0-9-1.
+    Amqp,
+    /// The HTTP API.
+    Http,
+}
+
+impl LoginOver {
+    /// RabbitMQ's name.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Amqp => "amqp091",
+            Self::Http => "http",
+        }
+    }
+}
+
+/// Logins over one protocol.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoginCount {
+    /// Those that succeeded.
+    pub succeeded: u64,
+    /// Those that were refused.
+    pub failed: u64,
+}
+
+/// By protocol. One over which nobody has tried is not there.
+#[derive(Debug, Default)]
+pub(crate) struct LoginCounts(Mutex<BTreeMap<LoginOver, LoginCount>>);
+
+impl LoginCounts {
+    pub(crate) fn count(&self, over: LoginOver, succeeded: bool) {
+        let mut all = self.0.lock();
+        let count = all.entry(over).or_default();
+        if succeeded {
+            count.succeeded += 1;
+        } else {
+            count.failed += 1;
+        }
+    }
+
+    /// What was counted, by RabbitMQ's names of the protocols.
+    pub(crate) fn told(&self) -> BTreeMap<String, LoginCount> {
+        let all = self.0.lock();
+        let named = all.iter().map(|(over, count)| (over.name().into(), *count));
+        named.collect()
+    }
+
+    /// Begins anew.
+    pub(crate) fn forget(&self) {
+        self.0.lock().clear();
+    }
+}
+
+impl Node {
+    /// Counts a login at this node.
+    pub fn count_login(&self, over: LoginOver, succeeded: bool) {
+        self.login_counts().count(over, succeeded);
+    }
+
+    /// Logins at a node since its start, or since they were forgotten, by protocol; `None` if it does not answer in time.
+    pub async fn logins_at(
+        self: &Arc<Self>,
+        node: NodeId,
+        deadline: Duration,
+    ) -> Option<BTreeMap<String, LoginCount>> {
+        self.ask(node, &Question::Logins, Instant::now() + deadline)
+            .await
+    }
+
+    /// Lets a node count logins anew. `None` if it does not answer in time.
+    pub async fn forget_logins_at(
+        self: &Arc<Self>,
+        node: NodeId,
+        deadline: Duration,
+    ) -> Option<()> {
+        self.ask(node, &Question::ForgetLogins, Instant::now() + deadline)
+            .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logins_are_counted_by_protocol_and_outcome_until_they_are_forgotten() {
+        let counts = LoginCounts::default();
+        assert!(counts.told().is_empty());
+        for (over, succeeded) in [
+            (LoginOver::Http, true),
+            (LoginOver::Amqp, false),
+            (LoginOver::Http, false),
+            (LoginOver::Http, true),
+        ] {
+            counts.count(over, succeeded);
+        }
+        let expected = [("amqp091", 0, 1), ("http", 2, 1)];
+        let told = counts.told();
+        assert!(
+            told.iter()
+                .map(|(name, count)| (name.as_str(), count.succeeded, count.failed))
+                .eq(expected),
+            "{told:?}"
+        );
+        counts.forget();
+        assert!(counts.told().is_empty());
+    }
+}

@@ -1,0 +1,63 @@
+//! The way back in when nobody can log in: whoever has a node's machine makes an administrator through it.
+//!
+//! Users belong to the whole cluster, so it is a change like any other, and needs a majority. Who may ask is the
+//! caller's business: see the server's local socket.
+
+use crate::access::audit::Who;
+use crate::node::Node;
+use std::sync::Arc;
+use std::time::Duration;
+use warren_model::{Command, Outcome};
+
+/// How long the cluster may take.
+const DEADLINE: Duration = Duration::from_secs(10);
+/// AMQP's limit of names.
+const NAME_BYTES_MAX: usize = 255;
+const ADMINISTRATOR: &str = "administrator";
+
+impl Node {
+    /// Gives a user this password and makes it an administrator; one that is not there is made. Returns what there is
+    /// to know, or why nothing has changed.
+    pub async fn recover_administrator(
+        self: &Arc<Self>,
+        name: &str,
+        password: &str,
+        who: Who,
+    ) -> Result<String, String> {
+        if name.is_empty() || name.len() > NAME_BYTES_MAX {
+            return Err(format!(
+                "a user's name has 1 to {NAME_BYTES_MAX} bytes, not {}",
+                name.len()
+            ));
+        }
+        if password.is_empty() {
+            return Err("an empty password opens nothing: give another one".into());
+        }
+        let known = {
+            let table = self.metadata().table().read();
+            if table.cluster().is_none() {
+                return Err("this node has not founded or joined a cluster so far".into());
+            }
+            table.user(name).cloned()
+        };
+        let mut user = known.unwrap_or_else(|| self.new_user(name, Vec::new()));
+        if !user.tags.iter().any(|tag| tag == ADMINISTRATOR) {
+            user.tags.push(ADMINISTRATOR.into());
+        }
+        self.set_password(&mut user, password).await;
+        let proposed = self.propose_for(&|| who.clone(), Command::PutUser(user), DEADLINE);
+        match proposed.await.map_err(|error| error.to_string())?.outcome {
+            Outcome::Refused(refusal) => return Err(refusal.text),
+            Outcome::Retry => return Err("nodes come and go: try again".into()),
+            Outcome::Done | Outcome::Queue { .. } => {}
+        }
+        let from = if self.settings().loopback_users.iter().any(|u| u == name) {
+            ", from a node's own machine only (limits.loopback_users)"
+        } else {
+            ""
+        };
+        Ok(format!(
+            "user '{name}' is an administrator and can log in with its new password{from}"
+        ))
+    }
+}

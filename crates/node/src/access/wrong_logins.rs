@@ -1,0 +1,211 @@
+//! How many wrong logins there were of late: from an address, as a user, and as a user from an
+//! address.
+//!
+//! Counts fade: while as many come each minute, a count is how many that is. Every login whose
+//! password has to be checked counts, until it is found right: so a flood is known for one before
+//! its first check has ended. Nobody is refused for a count; [`crate::access::logins`] has what follows
+//! from it. Memory is bounded: when there are too many counts, those that are lowest go.
+
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const MINUTE: Duration = Duration::from_secs(60);
+const COUNTS_MAX: usize = 30_000;
+/// What a user's own wrong logins weigh beside all others from the same address.
+const OWN_WEIGHT: f64 = 8.0;
+
+/// Where a login comes from, and as whom: names are kept as hashes, however long they are.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Source {
+    address: Option<IpAddr>,
+    user: Option<u64>,
+}
+
+/// A count as of when.
+#[derive(Clone, Copy, Debug)]
+struct Count {
+    value: f64,
+    at: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct WrongLogins {
+    counts: Mutex<HashMap<Source, Count>>,
+    names: RandomState,
+}
+
+impl WrongLogins {
+    pub(crate) fn source(&self, user: &[u8], peer: IpAddr) -> Source {
+        Source {
+            address: Some(network(peer)),
+            user: Some(self.names.hash_one(user)),
+        }
+    }
+
+    /// Counts a login that may be wrong.
+    pub(crate) fn count(&self, source: Source, now: Instant) {
+        let mut counts = self.counts.lock();
+        if counts.len() + 3 > COUNTS_MAX {
+            drop_lower_half(&mut counts, now);
+        }
+        for part in source.parts() {
+            add(&mut counts, part, 1.0, now);
+        }
+    }
+
+    /// One that was counted was right.
+    pub(crate) fn forgive(&self, source: Source, now: Instant) {
+        let mut counts = self.counts.lock();
+        for part in source.parts() {
+            if counts.contains_key(&part) {
+                add(&mut counts, part, -1.0, now);
+            }
+        }
+    }
+
+    /// Whether there are as many a minute as may be, from the address or as the user; never if
+    /// `a_minute` is 0.
+    pub(crate) fn are_many(&self, source: Source, a_minute: u32, now: Instant) -> bool {
+        let counts = self.counts.lock();
+        let [address, user, _] = source.parts().map(|part| left(&counts, part, now));
+        a_minute > 0 && address.max(user) >= f64::from(a_minute)
+    }
+
+    /// By this logins wait for each other: lower ones go first. Whoever has had few wrong ones
+    /// passes those of a flood, also from the same address as another user.
+    pub(crate) fn rank(&self, source: Source, now: Instant) -> u64 {
+        let counts = self.counts.lock();
+        let [address, _, both] = source.parts().map(|part| left(&counts, part, now));
+        (address + OWN_WEIGHT * both) as u64
+    }
+}
+
+impl Source {
+    /// The address alone, the user alone, and both.
+    fn parts(self) -> [Self; 3] {
+        let (address, user) = (self.address, self.user);
+        [
+            Self {
+                address,
+                user: None,
+            },
+            Self {
+                address: None,
+                user,
+            },
+            self,
+        ]
+    }
+}
+
+impl Count {
+    fn left(&self, now: Instant) -> f64 {
+        let minutes = now.saturating_duration_since(self.at).as_secs_f64() / MINUTE.as_secs_f64();
+        self.value * (-minutes).exp()
+    }
+}
+
+fn left(counts: &HashMap<Source, Count>, source: Source, now: Instant) -> f64 {
+    counts.get(&source).map_or(0.0, |count| count.left(now))
+}
+
+fn add(counts: &mut HashMap<Source, Count>, source: Source, more: f64, now: Instant) {
+    let value = (left(counts, source, now) + more).max(0.0);
+    counts.insert(source, Count { value, at: now });
+}
+
+/// Makes room, at a cost that is shared by all that it is made for.
+fn drop_lower_half(counts: &mut HashMap<Source, Count>, now: Instant) {
+    let mut values: Vec<f64> = counts.values().map(|count| count.left(now)).collect();
+    let middle = values.len() / 2;
+    let (_, median, _) = values.select_nth_unstable_by(middle, f64::total_cmp);
+    let median = *median;
+    counts.retain(|_, count| count.left(now) > median);
+}
+
+/// An IPv6 client has a whole network to choose addresses from.
+fn network(peer: IpAddr) -> IpAddr {
+    match peer.to_canonical() {
+        IpAddr::V6(address) => {
+            let [a, b, c, d, ..] = address.segments();
+            IpAddr::V6(Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0))
+        }
+        address @ IpAddr::V4(_) => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(n: u32) -> IpAddr {
+        IpAddr::V4(n.into())
+    }
+
+    #[test]
+    fn a_count_is_of_the_address_and_of_the_user_and_fades() {
+        let (wrong, now) = (WrongLogins::default(), Instant::now());
+        let source = |user: &str, n| wrong.source(user.as_bytes(), address(n));
+        let after = |seconds| now + Duration::from_secs(seconds);
+        for _ in 0..10 {
+            wrong.count(source("u", 1), now);
+        }
+        for (user, n, many) in [
+            ("u", 1, true),
+            ("v", 1, true),
+            ("u", 2, true),
+            ("v", 2, false),
+        ] {
+            assert_eq!(wrong.are_many(source(user, n), 10, now), many, "{user} {n}");
+        }
+        assert!(!wrong.are_many(source("u", 1), 11, now));
+        assert!(!wrong.are_many(source("u", 1), 0, now), "any number");
+        assert!(wrong.are_many(source("u", 1), 4, after(50)));
+        assert!(!wrong.are_many(source("u", 1), 4, after(60)));
+
+        // Right ones count for as long as they are checked.
+        wrong.count(source("w", 3), now);
+        assert!(wrong.are_many(source("w", 3), 1, now));
+        wrong.forgive(source("w", 3), now);
+        assert!(!wrong.are_many(source("w", 3), 1, now));
+    }
+
+    #[test]
+    fn who_has_had_few_goes_first() {
+        let (wrong, now) = (WrongLogins::default(), Instant::now());
+        let rank = |user: &str, n| wrong.rank(wrong.source(user.as_bytes(), address(n)), now);
+        for _ in 0..100 {
+            wrong.count(wrong.source(b"u", address(1)), now);
+        }
+        assert_eq!((rank("u", 2), rank("v", 2)), (0, 0), "from elsewhere");
+        assert!(rank("v", 1) < rank("u", 1) / 2, "a neighbour of the flood");
+    }
+
+    #[test]
+    fn one_of_a_network_is_all_of_it() {
+        let wrong = WrongLogins::default();
+        let source = |peer: &str| wrong.source(b"u", peer.parse().unwrap());
+        assert_eq!(source("2001:db8::1"), source("2001:db8::ffff:1:2:3"));
+        assert_ne!(source("2001:db8::1"), source("2001:db8:0:1::1"));
+        assert_eq!(source("::ffff:192.0.2.1"), source("192.0.2.1"));
+        assert_ne!(source("192.0.2.2"), source("192.0.2.1"));
+    }
+
+    #[test]
+    fn memory_is_bounded_and_who_has_most_stays() {
+        let (wrong, now) = (WrongLogins::default(), Instant::now());
+        let worst = wrong.source(b"u", address(0));
+        for _ in 0..5 {
+            wrong.count(worst, now);
+        }
+        for n in 1..=COUNTS_MAX as u32 {
+            wrong.count(wrong.source(&n.to_le_bytes(), address(n)), now);
+        }
+        assert!(wrong.counts.lock().len() <= COUNTS_MAX);
+        assert!(wrong.are_many(worst, 5, now));
+    }
+}

@@ -1,0 +1,189 @@
+//! A session's requests and consumers when the owner of their queue is lost or changes.
+
+use super::{ATTACHMENT_SHIFT, Asked, Attachment, Client, Then};
+use crate::lanes::COMMAND_DEADLINE;
+use crate::wire::Ask;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+use warren_model::command::Place;
+use warren_model::{NodeId, ShardId};
+use warren_session::Session;
+
+impl Client {
+    /// The link to a node broke, or the node is gone: nothing that is under way there will be answered.
+    pub(crate) fn node_lost(&mut self, session: &mut Session, node: NodeId) {
+        self.publisher.node_lost(node);
+        let unanswered: Vec<u64> = self
+            .asked
+            .iter()
+            .filter(|(_, a)| a.to.is_some_and(|to| to.node == node))
+            .map(|(id, _)| *id)
+            .collect();
+        for id in unanswered {
+            if let Some(asked) = self.asked.remove(&id) {
+                self.ask_later(id, asked);
+            }
+        }
+        self.pass_fences(session, |_, at| at == node);
+        // Consumers of replicated queues are attached again when a leader is there, and keep what they hold.
+        self.detach(session, |a| {
+            a.shard().is_none() && a.address.is_some_and(|address| address.node == node)
+        });
+    }
+
+    /// A shard has a leader, a new one or over a new link: it is sent what has no outcome yet, and consumers are attached there with what they hold.
+    pub(crate) fn leader_announced(&mut self, session: &mut Session, shard: ShardId, term: u64) {
+        if !self.publisher.leader_announced(shard, term) {
+            return;
+        }
+        let of_shard = |a: &Attachment| a.shard() == Some(shard);
+        let asked_for: Vec<u64> = self
+            .asked
+            .iter()
+            .filter(|(_, a)| a.queue.place == Place::Shard(shard))
+            .filter(|(_, a)| !matches!(a.then, Then::Reattached(_)))
+            .map(|(id, _)| *id)
+            .collect();
+        let consumers: Vec<u32> = self
+            .attachments
+            .iter()
+            .filter(|(_, a)| of_shard(a))
+            .map(|(c, _)| *c)
+            .collect();
+        if !consumers.is_empty() {
+            let mut held = held_by(session, |c| self.attachments.get(&c).is_some_and(of_shard));
+            let mut consumers = consumers;
+            consumers.sort_unstable();
+            for consumer in consumers {
+                session.leave_back(consumer, u32::MAX, self);
+                let own = held.remove(&consumer);
+                let held = own.map(|positions| (consumer, positions));
+                self.reattach(consumer, held.into_iter().collect());
+            }
+        }
+        // What was asked of an earlier leader, or waits for one.
+        for id in asked_for {
+            if let Some(asked) = self.asked.remove(&id) {
+                self.ask_owner(id, asked);
+            }
+        }
+    }
+
+    /// Attaches a consumer of a replicated queue to the shard's leader, with what it holds.
+    pub(super) fn reattach(&mut self, consumer: u32, mut held: BTreeMap<u32, Vec<u64>>) {
+        let Some(attachment) = self.attachments.get_mut(&consumer) else {
+            return;
+        };
+        let pending = self
+            .asked
+            .values()
+            .any(|a| matches!(a.ask, Ask::Consume { consumer: c, .. } if c == consumer));
+        let count = attachment.count << ATTACHMENT_SHIFT;
+        let holds: Vec<u64> = held
+            .remove(&consumer)
+            .unwrap_or_default()
+            .into_iter()
+            .map(|position| position & !count)
+            .collect();
+        if pending || (!attachment.consumes && holds.is_empty()) {
+            return;
+        }
+        self.state_holds(consumer, holds);
+    }
+
+    /// Tells a shard's leader what a consumer is and holds now, even if that is nothing.
+    pub(super) fn attach_anew(&mut self, session: &Session, consumer: u32) {
+        let holds = held_by(session, |c| c == consumer).remove(&consumer);
+        self.state_holds(consumer, holds.unwrap_or_default());
+    }
+
+    fn state_holds(&mut self, consumer: u32, holds: Vec<u64>) {
+        let Some(attachment) = self.attachments.get(&consumer) else {
+            return;
+        };
+        let ask = Ask::Reattach {
+            consumer,
+            subscription: attachment.consumes.then_some(attachment.subscription),
+            holds,
+        };
+        let queue = attachment.queue;
+        self.asked
+            .retain(|_, a| !matches!(a.ask, Ask::Reattach { consumer: c, .. } if c == consumer));
+        self.last_own_request += 1;
+        self.ask(
+            0,
+            self.last_own_request,
+            queue,
+            ask,
+            Then::Reattached(consumer),
+        );
+    }
+
+    /// The ring has changed: consumers whose queue has another owner now are attached there.
+    pub(crate) fn members_changed(&mut self, session: &mut Session) {
+        let owners = self.node.current_owners();
+        let is_lost = |a: &Attachment| match a.queue.place {
+            Place::Shard(_) => false,
+            Place::Node(node, incarnation) => {
+                a.address.is_some() && owners.of_incarnation(node, incarnation).is_none()
+            }
+        };
+        self.detach(session, is_lost);
+    }
+
+    pub(super) fn detach(&mut self, session: &mut Session, lost: impl Fn(&Attachment) -> bool) {
+        let mut consumers: Vec<u32> = self
+            .attachments
+            .iter()
+            .filter(|(_, a)| lost(a))
+            .map(|(c, _)| *c)
+            .collect();
+        consumers.sort_unstable();
+        for consumer in consumers {
+            // Grants that are under way to the owner that was are lost.
+            session.leave_back(consumer, u32::MAX, self);
+            let pending = self
+                .asked
+                .values()
+                .any(|a| matches!(a.ask, Ask::Consume { consumer: c, .. } if c == consumer));
+            let Some(attachment) = self.attachments.get_mut(&consumer) else {
+                continue;
+            };
+            attachment.address = None;
+            attachment.count += 1;
+            if !attachment.consumes || pending {
+                continue;
+            }
+            let ask = Ask::Consume {
+                consumer,
+                subscription: attachment.subscription,
+                tag: attachment.tag.clone(),
+            };
+            let queue = attachment.queue;
+            self.last_own_request += 1;
+            self.ask_later(
+                self.last_own_request,
+                Asked {
+                    to: None,
+                    sent: false,
+                    channel: 0,
+                    queue,
+                    ask,
+                    until: Instant::now() + COMMAND_DEADLINE,
+                    then: Then::Reattached(consumer),
+                },
+            );
+        }
+    }
+}
+
+/// What some of a session's consumers hold.
+pub(super) fn held_by(session: &Session, wanted: impl Fn(u32) -> bool) -> BTreeMap<u32, Vec<u64>> {
+    let mut held: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
+    session.each_held(|consumer, position| {
+        if wanted(consumer) {
+            held.entry(consumer).or_default().push(position);
+        }
+    });
+    held
+}

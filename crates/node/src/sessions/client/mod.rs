@@ -1,0 +1,441 @@
+//! The node's side of one AMQP session: its requests, its consumers and its [`Publisher`].
+//!
+//! Flow: the session calls [`Host`] while it digests input. Publishes and settlements are gathered,
+//! and sent by [`Client::flush`] at the end of the turn or before a request, so that an owner sees
+//! all of them in their order. Consumers of replicated queues are attached to each next leader with
+//! what they hold.
+
+mod failover;
+mod host;
+mod publish;
+mod requests;
+mod transactions;
+
+use crate::access::audit::Who;
+use crate::access::limits::Used;
+use crate::access::permissions::Permissions;
+use crate::node::{Node, UnderWay};
+use crate::operators::churn::Churned;
+use crate::sessions::connection::Inbox;
+use crate::sessions::publisher::Publisher;
+use crate::sessions::registry::ConsumerInfo;
+use crate::sessions::replies::ReplyAddress;
+use crate::shards::owners::Address;
+use crate::wire::{Ask, Call, ConsumerCall, Deliveries, ToOwner};
+use bytes::Bytes;
+use hashbrown::HashMap;
+pub(crate) use requests::changed;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use transactions::Transactions;
+use warren_model::command::Place;
+use warren_model::message::Message;
+use warren_model::{
+    ConsumerId, NodeId, QueueRef, SessionId, Settlement, ShardId, Subscription, Terms,
+};
+use warren_session::{Delivered, Host as _, Phase, Session};
+
+/// Between tries to find a queue's owner after it was lost or has moved.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Positions are 48 bits; above them is the number of the consumer's attachment, so that settlements of an earlier one are known.
+const ATTACHMENT_SHIFT: u32 = 48;
+
+/// A message that a client without acknowledgements got from a replicated queue, while it is being settled. The client is given it when that is in the log: then it is gone wherever
+/// one looks, and no change of leader can lose or double it.
+struct Take {
+    channel: u16,
+    /// The request's.
+    id: u64,
+    block: Bytes,
+    offset: u32,
+    position: u64,
+    redelivered: bool,
+    remaining: u64,
+}
+
+/// A consumer, or what a channel got from a queue, as its owner knows it.
+struct Attachment {
+    queue: QueueRef,
+    /// Where it is attached now; `None` while the owner is lost.
+    address: Option<Address>,
+    subscription: Subscription,
+    terms: Terms,
+    /// Whether it is the active one, if its queue has a single active consumer.
+    single_active: Option<bool>,
+    tag: Vec<u8>,
+    /// Counts attachments: see [`ATTACHMENT_SHIFT`].
+    count: u64,
+    /// It is a consumer, not a getter.
+    consumes: bool,
+    /// Of a replicated queue: the leader's term that it is attached to. What leaders of earlier terms still send does not count.
+    term: u64,
+    /// Of a replicated queue, by a consumer that does not acknowledge: what was written to the client is acknowledged for it, so that a leader that dies does
+    /// not take along the knowledge that it was delivered.
+    settles_itself: bool,
+}
+
+impl Attachment {
+    fn shard(&self) -> Option<ShardId> {
+        match self.queue.place {
+            Place::Shard(shard) => Some(shard),
+            Place::Node(..) => None,
+        }
+    }
+}
+
+/// A request that an owner is to answer.
+struct Asked {
+    to: Option<Address>,
+    /// It has been on its way to an owner.
+    sent: bool,
+    channel: u16,
+    queue: QueueRef,
+    ask: Ask,
+    until: Instant,
+    then: Then,
+}
+
+impl Asked {
+    /// Whether the session refuses it when nobody answers in time. A consumer that comes back waits for as long as its queue is there.
+    fn must_be_answered(&self) -> bool {
+        self.ask.must_be_answered() && !matches!(self.then, Then::Reattached(_))
+    }
+}
+
+/// What an owner's answer is for.
+#[derive(Clone)]
+enum Then {
+    Reply,
+    /// A get from a replicated queue whose client does not acknowledge: see [`Take`].
+    Take,
+    /// The deletion of the queue of this name, which had so many messages as its owner began with it: that may be lost before it can answer.
+    Delete {
+        name: String,
+        messages: u64,
+    },
+    /// A consumer whose owner was lost is attached again.
+    Reattached(u32),
+}
+
+/// A request that is answered when several lanes have answered.
+struct Fence {
+    /// Lanes that have not answered yet, by the id that they were asked with.
+    open: BTreeMap<u64, NodeId>,
+    channel: u16,
+    id: u64,
+}
+
+/// Marks the ids of requests that no channel waits for.
+const OWN_REQUEST: u64 = 1 << 63;
+
+pub(crate) struct Client {
+    node: Arc<Node>,
+    id: SessionId,
+    peer: SocketAddr,
+    inbox: mpsc::UnboundedSender<Inbox>,
+    vhost: String,
+    user: String,
+    permissions: Permissions,
+    /// What it is counted as, while it is open.
+    used: Option<Used>,
+    /// Whether this node may route now; asked anew each turn.
+    routable: bool,
+    unroutable_since: Option<Instant>,
+    publisher: Publisher,
+    transactions: Transactions,
+    /// By consumer.
+    reply_addresses: BTreeMap<u32, ReplyAddress>,
+    /// Bytes of direct replies in the inbox.
+    reply_bytes: Arc<AtomicU64>,
+    /// By the id of their request.
+    takes: BTreeMap<u64, Take>,
+    attachments: HashMap<u32, Attachment>,
+    asked: BTreeMap<u64, Asked>,
+    /// Of them, those that are sent to an owner only once this batch has an outcome: it has
+    /// publishes of this session that the answer is to count with.
+    behind: BTreeMap<u64, (ShardId, u64)>,
+    /// The fence that ends the connection, while it waits for those.
+    ends: Option<u64>,
+    fences: Vec<Fence>,
+    last_own_request: u64,
+    /// Has declared an exclusive queue.
+    exclusive: bool,
+    /// Proposals that are under way.
+    proposals: Arc<UnderWay>,
+    /// While the client does not read: credit that its consumers have due.
+    withheld: Option<BTreeMap<u32, u32>>,
+}
+
+impl Client {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        id: SessionId,
+        peer: SocketAddr,
+        inbox: mpsc::UnboundedSender<Inbox>,
+    ) -> Self {
+        Self {
+            publisher: Publisher::new(node.clone(), id),
+            node,
+            id,
+            peer,
+            inbox,
+            vhost: String::new(),
+            user: String::new(),
+            permissions: Permissions::default(),
+            used: None,
+            routable: false,
+            unroutable_since: None,
+            transactions: Transactions::default(),
+            reply_addresses: BTreeMap::new(),
+            reply_bytes: Arc::default(),
+            takes: BTreeMap::new(),
+            attachments: HashMap::new(),
+            asked: BTreeMap::new(),
+            behind: BTreeMap::new(),
+            ends: None,
+            fences: Vec::new(),
+            last_own_request: OWN_REQUEST,
+            exclusive: false,
+            proposals: Arc::default(),
+            withheld: None,
+        }
+    }
+
+    /// Who the client is, for the audit log.
+    pub(crate) fn who(&self) -> Who {
+        Who {
+            user: self.user.clone(),
+            peer: self.peer.to_string(),
+            via: "amqp",
+        }
+    }
+
+    /// The session's number.
+    pub(crate) fn number(&self) -> u64 {
+        self.id.number
+    }
+
+    pub(crate) fn publisher(&mut self) -> &mut Publisher {
+        &mut self.publisher
+    }
+
+    /// Called at the start of each turn.
+    pub(crate) fn refresh(&mut self) {
+        self.routable = self.node.metadata().may_route();
+        if self.routable {
+            self.unroutable_since = None;
+        }
+    }
+
+    /// Whether publishes are taken now.
+    pub(crate) fn can_publish(&self) -> bool {
+        self.routable && !self.node.alarm()
+    }
+
+    /// Keeps the account of connections and channels: after a turn, so that a close has counted before the client is told of it.
+    pub(crate) fn count_use(&mut self, session: &Session) {
+        let in_use = self.node.in_use();
+        let changed = match (&mut self.used, session.phase()) {
+            (None, _) => false,
+            (Some(used), Phase::Running) => {
+                let open = session.channel_count() as u64;
+                let closed = used.channels().saturating_sub(open);
+                self.node.churn().count(Churned::ChannelClosed, closed);
+                in_use.count_channels(used, open)
+            }
+            (Some(_), _) => self.count_out(),
+        };
+        if changed {
+            self.node.usage_changed();
+        }
+    }
+
+    fn count_out(&mut self) -> bool {
+        let Some(used) = self.used.take() else {
+            return false;
+        };
+        let closed = used.channels();
+        self.node.churn().count(Churned::ChannelClosed, closed);
+        self.node.in_use().close(used);
+        true
+    }
+
+    /// The table came as a whole: the session's user or virtual host may have been deleted
+    /// meanwhile.
+    pub(crate) fn table_replaced(&mut self, session: &mut Session) {
+        let (user, vhost) = (session.user().to_owned(), session.vhost().to_owned());
+        let (has_user, has_vhost) = {
+            let table = self.node.metadata().table().read();
+            (table.user(&user).is_some(), table.vhost_exists(&vhost))
+        };
+        if !has_user {
+            session.user_deleted(&user, self);
+        }
+        if !has_vhost {
+            session.vhost_deleted(&vhost, self);
+        }
+    }
+
+    /// Messages for the session's consumers.
+    pub(crate) fn deliveries(&mut self, session: &mut Session, deliveries: &Deliveries) {
+        let mut attached: Option<(u32, u64, bool)> = None;
+        let term = deliveries.term;
+        for item in &deliveries.items {
+            if attached.is_none_or(|(consumer, ..)| consumer != item.consumer) {
+                let Some(attachment) = self
+                    .attachments
+                    .get(&item.consumer)
+                    .filter(|a| term >= a.term)
+                else {
+                    attached = None;
+                    continue;
+                };
+                attached = Some((
+                    item.consumer,
+                    attachment.count << ATTACHMENT_SHIFT,
+                    attachment.settles_itself,
+                ));
+            }
+            let Some((_, count, settles_itself)) = attached else {
+                continue;
+            };
+            let Some(block) = deliveries.blocks.get(item.block as usize) else {
+                continue;
+            };
+            match Message::read(block, item.offset) {
+                Ok(message) => {
+                    let delivered = Delivered {
+                        consumer: item.consumer,
+                        position: item.position | count,
+                        redelivered: item.redelivered,
+                        message,
+                    };
+                    if session.deliver(&delivered, self) && settles_itself {
+                        self.settle(item.consumer, delivered.position, Settlement::Taken);
+                    }
+                }
+                Err(error) => {
+                    tracing::error!(%error, session = %self.id, "a delivery could not be read")
+                }
+            }
+        }
+    }
+
+    /// The session's consumers, for operators.
+    pub(crate) fn consumers(&self, session: &Session) -> Vec<ConsumerInfo> {
+        let known = session.consumers();
+        known
+            .filter_map(|consumer| {
+                let attachment = self.attachments.get(&consumer.number)?;
+                Some(ConsumerInfo {
+                    channel: consumer.channel,
+                    tag: String::from_utf8_lossy(consumer.tag).into_owned(),
+                    queue: attachment.queue.id.0,
+                    acks: !consumer.no_ack,
+                    exclusive: attachment.subscription.exclusive,
+                    prefetch: attachment.subscription.prefetch,
+                    arguments: consumer.arguments.to_vec(),
+                    active: attachment.address.is_some(),
+                    single_active: attachment.single_active,
+                    timeout_ms: attachment.terms.timeout_ms,
+                })
+            })
+            .collect()
+    }
+
+    /// Whether all nodes know what level 3 has added to the calls of sessions.
+    fn knows_rules(&self) -> bool {
+        self.node.metadata().table().read().level() >= warren_model::Level::QUEUE_RULES
+    }
+
+    pub(crate) fn set_single_active(&mut self, consumer: u32, active: bool) {
+        if let Some(attachment) = self.attachments.get_mut(&consumer) {
+            attachment.single_active = Some(active);
+        }
+    }
+
+    /// A queue has cancelled a consumer and taken these messages back; it may hold others yet.
+    pub(crate) fn timed_out(
+        &mut self,
+        session: &mut Session,
+        consumer: u32,
+        positions: &[u64],
+        timeout_ms: u64,
+    ) {
+        let Some(attachment) = self.attachments.get_mut(&consumer) else {
+            return;
+        };
+        attachment.consumes = false;
+        let (queue, count) = (attachment.queue, attachment.count << ATTACHMENT_SHIFT);
+        tracing::warn!(session = %self.id, user = self.user, timeout_ms, "a consumer did not acknowledge in time, and is cancelled");
+        session.lost(
+            consumer,
+            &positions.iter().map(|p| p | count).collect::<Vec<_>>(),
+        );
+        if matches!(queue.place, Place::Shard(_)) {
+            // The word may be an earlier leader's, and the consumer attached to the next by now.
+            self.attach_anew(session, consumer);
+        }
+        session.timed_out(consumer, timeout_ms, self);
+    }
+
+    pub(crate) fn cancelled(&mut self, session: &mut Session, consumer: u32) {
+        self.attachments.remove(&consumer);
+        session.cancelled(consumer, self);
+    }
+
+    /// Whether the client takes what it is sent. While it does not, its consumers get no credit:
+    /// what waits for it stays within their windows.
+    pub(crate) fn set_reads(&mut self, reads: bool) {
+        if !reads {
+            self.withheld.get_or_insert_default();
+        } else if let Some(due) = self.withheld.take() {
+            for (consumer, bytes) in due {
+                self.consumer_call(consumer, Call::Credit(bytes));
+            }
+        }
+    }
+
+    pub(super) fn consumer_call(&mut self, consumer: u32, call: Call) {
+        let Some(attachment) = self.attachments.get(&consumer) else {
+            return;
+        };
+        let queue = attachment.queue.id;
+        let address = match attachment.shard() {
+            Some(shard) => self.node.address_of_shard(shard),
+            None => attachment.address,
+        };
+        let Some(address) = address else { return };
+        let call = ConsumerCall {
+            consumer: ConsumerId {
+                session: self.id,
+                number: consumer,
+            },
+            queue,
+            call,
+        };
+        // If the owner is lost, the consumer is attached anew.
+        let _ = self.node.send_to_lane(address, ToOwner::Consumer(call));
+    }
+
+    /// The connection is over.
+    pub(crate) fn gone(&mut self) {
+        self.finish_commits();
+        self.flush();
+        self.purge_what_waited();
+        if self.count_out() {
+            self.node.usage_changed();
+        }
+        self.publisher.leave();
+        if self.exclusive {
+            self.node
+                .clone()
+                .delete_exclusive(self.id, self.proposals.clone());
+        }
+    }
+}

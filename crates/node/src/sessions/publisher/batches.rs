@@ -1,0 +1,343 @@
+//! Batches on their way: numbering, sending, sending again, outcomes.
+//!
+//! A batch for a lane is sent once and fails with its link. A batch for a shard is kept until its
+//! outcome is known, and goes again to each next leader, which knows by its number whether the log
+//! has it already.
+
+use super::{BATCH_BYTES, Publisher, Tag, Target};
+use crate::shards::owners::Address;
+use crate::wire::{Batch, Item, Settled, Settlements, ShardBatch, ToOwner};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::{NodeId, QueueId, ShardId, planted};
+
+/// A batch that a leader may have got is waited for so long.
+const OUTCOME_DEADLINE: Duration = Duration::from_secs(15);
+
+/// A batch that was sent to a leader of this shard has had no outcome in time.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "shard {} has had no leader that could be reached for {} s: whether the last publishes count is unknown",
+    (.0).0,
+    OUTCOME_DEADLINE.as_secs()
+)]
+pub(crate) struct Undecided(ShardId);
+
+/// The items of a batch whose outcome is awaited, in order. Each lies beside its tag's fields,
+/// which takes a third less than beside a [`Tag`].
+#[derive(Default)]
+pub(super) struct Tagged(Vec<(u32, u16, u64)>);
+
+impl Tagged {
+    #[inline]
+    pub(super) fn push(&mut self, item: u32, tag: Tag) {
+        self.0.push((item, tag.series, tag.sequence));
+    }
+
+    fn outcomes(self, is_taken: impl Fn(u32) -> bool) -> impl Iterator<Item = (Tag, bool)> {
+        let outcome = move |(item, series, sequence)| (Tag { series, sequence }, is_taken(item));
+        self.0.into_iter().map(outcome)
+    }
+
+    fn all_refused(self) -> impl Iterator<Item = (Tag, bool)> {
+        self.outcomes(|_| false)
+    }
+}
+
+/// The next batch for one lane or shard.
+pub(super) struct Outgoing {
+    pub(super) target: Target,
+    pub(super) block: Vec<u8>,
+    pub(super) items: Vec<Item>,
+    pub(super) tagged: Tagged,
+    pub(super) settled: Vec<Settled>,
+    pub(super) receipts: Vec<u64>,
+}
+
+impl Outgoing {
+    pub(super) fn new(target: Target) -> Self {
+        Self {
+            target,
+            block: Vec::new(),
+            items: Vec::new(),
+            tagged: Tagged::default(),
+            settled: Vec::new(),
+            receipts: Vec::new(),
+        }
+    }
+
+    /// Takes the publishes, and makes room for as many: the next batch will be about as large.
+    fn take_publishes(&mut self) -> (Vec<u8>, Vec<Item>, Tagged) {
+        let block = std::mem::take(&mut self.block);
+        let items = std::mem::take(&mut self.items);
+        self.block.reserve(block.len().min(BATCH_BYTES));
+        self.items.reserve(items.len().min(4096));
+        (block, items, std::mem::take(&mut self.tagged))
+    }
+}
+
+/// A batch for a lane without an outcome yet.
+pub(super) struct InFlight {
+    node: NodeId,
+    bytes: usize,
+    tagged: Tagged,
+}
+
+/// A batch for a shard without an outcome yet.
+struct ShardInFlight {
+    batch: ShardBatch,
+    tagged: Tagged,
+    receipts: Vec<u64>,
+    since: Instant,
+    /// It was sent to a leader, so nobody but the log knows whether it counts.
+    sent: bool,
+}
+
+/// Batches of one shard, numbered without gaps.
+#[derive(Default)]
+pub(super) struct ToShard {
+    last: u64,
+    in_flight: BTreeMap<u64, ShardInFlight>,
+}
+
+impl Publisher {
+    /// Sends what the turn has gathered.
+    pub(crate) fn flush(&mut self) {
+        for index in 0..self.outgoing.len() {
+            self.flush_one(index);
+        }
+    }
+
+    pub(super) fn flush_one(&mut self, index: usize) {
+        match self.outgoing[index].target {
+            Target::Lane(address) => self.flush_to_lane(index, address),
+            Target::Shard(shard) => self.flush_to_shard(index, shard),
+        }
+    }
+
+    fn flush_to_lane(&mut self, index: usize, address: Address) {
+        let out = &mut self.outgoing[index];
+        if !out.items.is_empty() {
+            let (block, items, tagged) = out.take_publishes();
+            let bytes = block.len();
+            self.last_batch += 1;
+            let number = self.last_batch;
+            self.in_flight_bytes += bytes;
+            self.in_flight.insert(
+                number,
+                InFlight {
+                    node: address.node,
+                    bytes,
+                    tagged,
+                },
+            );
+            self.known_to.insert(address);
+            let batch = Batch {
+                session: self.id,
+                number,
+                items,
+                block: block.into(),
+            };
+            if self
+                .node
+                .send_to_lane(address, ToOwner::Publish(batch))
+                .is_err()
+            {
+                self.batch_failed(number);
+            }
+        }
+        let out = &mut self.outgoing[index];
+        if !out.settled.is_empty() {
+            let items = std::mem::take(&mut out.settled);
+            // If the owner is lost, so is what was held there: it is delivered again.
+            let _ = self.node.send_to_lane(
+                address,
+                ToOwner::Settle(Settlements {
+                    session: self.id,
+                    items,
+                }),
+            );
+        }
+    }
+
+    fn flush_to_shard(&mut self, index: usize, shard: ShardId) {
+        let out = &mut self.outgoing[index];
+        if out.items.is_empty() && out.settled.is_empty() {
+            return;
+        }
+        let (block, items, tagged) = out.take_publishes();
+        let settled = std::mem::take(&mut out.settled);
+        let receipts = std::mem::take(&mut out.receipts);
+        let to = self.to_shards.entry(shard).or_default();
+        to.last += 1;
+        self.in_flight_bytes += block.len();
+        let batch = ShardBatch {
+            shard,
+            session: self.id,
+            number: to.last,
+            items,
+            settled,
+            block: block.into(),
+        };
+        let in_flight = ShardInFlight {
+            batch,
+            tagged,
+            receipts,
+            since: Instant::now(),
+            sent: false,
+        };
+        let number = to.last;
+        to.in_flight.insert(number, in_flight);
+        self.send_batch(shard, number);
+    }
+
+    /// Sends a batch to the shard's leader, if there is one; else it waits for the next.
+    fn send_batch(&mut self, shard: ShardId, number: u64) {
+        let Some(address) = self.node.address_of_shard(shard) else {
+            return;
+        };
+        let Some(in_flight) = self
+            .to_shards
+            .get_mut(&shard)
+            .and_then(|to| to.in_flight.get_mut(&number))
+        else {
+            return;
+        };
+        self.known_to.insert(address);
+        let mut batch = in_flight.batch.clone();
+        if planted!(SettlesNotSentAgain) && in_flight.sent {
+            batch.settled.clear();
+        }
+        let message = ToOwner::Shard(batch);
+        in_flight.sent |= self.node.send_to_lane(address, message).is_ok();
+    }
+
+    /// A shard has a leader, a new one or over a new link, which may lack the batches without an
+    /// outcome: sends them again, in order. False if another leader has announced itself since.
+    pub(crate) fn leader_announced(&mut self, shard: ShardId, term: u64) -> bool {
+        if self
+            .node
+            .leaders()
+            .get(shard)
+            .is_none_or(|l| l.term != term)
+        {
+            return false;
+        }
+        self.flush();
+        let numbers: Vec<u64> = self
+            .to_shards
+            .get(&shard)
+            .map_or_else(Vec::new, |to| to.in_flight.keys().copied().collect());
+        for number in numbers {
+            if planted!(BatchesNotSentAgain) {
+                self.published(Some(shard), number, &[]);
+                continue;
+            }
+            self.send_batch(shard, number);
+        }
+        true
+    }
+
+    /// Refuses the batches that have waited too long for a leader. If a leader may have taken one,
+    /// nobody can say what became of it, and the session has to end.
+    pub(crate) fn give_up(&mut self) -> Result<(), Undecided> {
+        if self.to_shards.values().all(|to| to.in_flight.is_empty()) {
+            return Ok(());
+        }
+        let (now, patience) = (Instant::now(), self.node.settings().unroutable_wait);
+        for (shard, to) in &mut self.to_shards {
+            let Some(first) = to.in_flight.values().next() else {
+                continue;
+            };
+            if first.sent && now >= first.since + OUTCOME_DEADLINE {
+                return Err(Undecided(*shard));
+            }
+            let unsent = to
+                .in_flight
+                .iter()
+                .find(|(_, b)| (!b.sent || planted!(RefusedButSent)) && now >= b.since + patience);
+            let Some((&from, _)) = unsent else { continue };
+            // None behind it was sent either: a leader would have been there for all.
+            let refused = to.in_flight.split_off(&from);
+            to.last = from - 1;
+            for (_, batch) in refused {
+                self.in_flight_bytes -= batch.batch.block.len();
+                self.outcomes.extend(batch.tagged.all_refused());
+                self.receipts
+                    .extend(batch.receipts.iter().map(|&r| (r, false)));
+            }
+        }
+        Ok(())
+    }
+
+    /// The moment at which [`Self::give_up`] is due.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let patience = self.node.settings().unroutable_wait;
+        let first = self
+            .to_shards
+            .values()
+            .filter_map(|to| {
+                to.in_flight
+                    .values()
+                    .find(|b| !b.sent || planted!(RefusedButSent))
+            })
+            .map(|b| b.since + patience);
+        let oldest = self
+            .to_shards
+            .values()
+            .filter_map(|to| to.in_flight.values().next())
+            .map(|b| b.since + OUTCOME_DEADLINE);
+        first.chain(oldest).min()
+    }
+
+    /// A batch's outcome: its items are taken but for those in `refused`, which ascend.
+    pub(crate) fn published(&mut self, shard: Option<ShardId>, number: u64, refused: &[u32]) {
+        let (bytes, tagged) = match shard {
+            None => match self.in_flight.remove(&number) {
+                Some(batch) => (batch.bytes, batch.tagged),
+                None => return,
+            },
+            Some(shard) => {
+                let to = self.to_shards.get_mut(&shard);
+                let Some(batch) = to.and_then(|to| to.in_flight.remove(&number)) else {
+                    return;
+                };
+                self.receipts
+                    .extend(batch.receipts.iter().map(|&r| (r, true)));
+                (batch.batch.block.len(), batch.tagged)
+            }
+        };
+        self.in_flight_bytes -= bytes;
+        let is_taken = |item| refused.binary_search(&item).is_err();
+        self.outcomes.extend(tagged.outcomes(is_taken));
+    }
+
+    /// The link to a node broke: its lanes will not answer their batches.
+    pub(crate) fn node_lost(&mut self, node: NodeId) {
+        let lost = self.in_flight.iter().filter(|(_, b)| b.node == node);
+        for number in lost.map(|(n, _)| *n).collect::<Vec<_>>() {
+            self.batch_failed(number);
+        }
+    }
+
+    fn batch_failed(&mut self, number: u64) {
+        if let Some(batch) = self.in_flight.remove(&number) {
+            self.in_flight_bytes -= batch.bytes;
+            self.outcomes.extend(batch.tagged.all_refused());
+        }
+    }
+
+    /// The number of the last batch without an outcome that has a message for a replicated queue.
+    pub(crate) fn last_batch_for(&self, shard: ShardId, queue: QueueId) -> Option<u64> {
+        let mut under_way = self.to_shards.get(&shard)?.in_flight.iter().rev();
+        let last = under_way.find(|(_, sent)| sent.batch.items.iter().any(|i| i.queue == queue));
+        last.map(|(number, _)| *number)
+    }
+
+    /// Whether a shard's batch has no outcome yet.
+    pub(crate) fn is_in_flight(&self, shard: ShardId, number: u64) -> bool {
+        let to = self.to_shards.get(&shard);
+        to.is_some_and(|to| to.in_flight.contains_key(&number))
+    }
+}

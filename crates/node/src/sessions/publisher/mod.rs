@@ -1,0 +1,240 @@
+//! A publisher that knows no protocol: it routes messages, batches them for their queues' owners
+//! and tells what became of each.
+//!
+//! Flow: [`Publisher::publish`] routes a message ([`routing`]) and writes its record once into the
+//! batch of each owner; [`Publisher::flush`] numbers and sends the batches ([`batches`]). The caller
+//! passes on what its inbox says of outcomes, leaders and lost nodes, and collects
+//! [`Publisher::outcomes`]. A connection does so itself; [`standalone`] does it for a task without
+//! one, such as a [`courier`] or a [`single`] publish.
+//! Settlements travel in the same batches, so that an owner sees a session's traffic in its order.
+//! Invariant: a publish with a tag gets one outcome for each of its queues, whether the owner
+//! answers, refuses or is lost.
+
+mod batches;
+mod copies;
+pub(crate) mod courier;
+mod routes;
+mod routing;
+pub(crate) mod single;
+mod staged;
+mod standalone;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use routing::Author;
+pub(crate) use staged::Staged;
+
+use crate::node::Node;
+use crate::operators::traffic::Passing;
+use crate::shards::owners::Address;
+use crate::wire::{Item, Settled, ToOwner};
+use batches::{InFlight, Outgoing, ToShard};
+use routes::{Hop, RouteCache};
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::vec::Drain;
+use warren_model::head::Flags;
+use warren_model::message::append_head;
+use warren_model::{SessionId, ShardId};
+use warren_protocol::delivery_mode;
+use warren_routing::Route;
+
+/// A batch is sent before the end of the turn when it is this large.
+const BATCH_BYTES: usize = 256 * 1024;
+/// A publisher's window: the bytes that may be without an outcome.
+const IN_FLIGHT_MAX: usize = 1024 * 1024;
+
+/// A message as its publisher gives it.
+#[derive(Clone, Copy, Debug)]
+pub struct Draft<'a> {
+    /// The exchange's name, 255 bytes at most; empty for the default exchange.
+    pub exchange: &'a [u8],
+    /// The routing key, 255 bytes at most.
+    pub routing_key: &'a [u8],
+    /// The property list from its flags on.
+    pub properties: &'a [u8],
+    /// The body.
+    pub body: &'a [u8],
+}
+
+/// The caller's name for a publish, which comes back with its outcomes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Tag {
+    /// One of several series that the caller numbers apart, such as AMQP's channels.
+    pub(crate) series: u16,
+    pub(crate) sequence: u64,
+}
+
+/// The receiver of a batch.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Target {
+    /// A lane, for queues that are not replicated.
+    Lane(Address),
+    /// The node that leads the shard at the time.
+    Shard(ShardId),
+}
+
+/// The queues of one message.
+type Hops = SmallVec<[Hop; 4]>;
+
+/// One session's publishes, from their routing to their outcomes.
+pub(crate) struct Publisher {
+    node: Arc<Node>,
+    id: SessionId,
+    cache: RouteCache,
+    passing: Passing,
+    route: Route,
+    /// One for each target that was ever used: hops refer to them by index.
+    outgoing: Vec<Outgoing>,
+    in_flight: BTreeMap<u64, InFlight>,
+    to_shards: BTreeMap<ShardId, ToShard>,
+    in_flight_bytes: usize,
+    last_batch: u64,
+    outcomes: Vec<(Tag, bool)>,
+    receipts: Vec<(u64, bool)>,
+    /// Lanes that know of this session.
+    known_to: BTreeSet<Address>,
+}
+
+impl Publisher {
+    /// A publisher for a session that is registered with the node.
+    pub(crate) fn new(node: Arc<Node>, id: SessionId) -> Self {
+        Self {
+            node,
+            id,
+            cache: RouteCache::default(),
+            passing: Passing::default(),
+            route: Route::default(),
+            outgoing: Vec::new(),
+            in_flight: BTreeMap::new(),
+            to_shards: BTreeMap::new(),
+            in_flight_bytes: 0,
+            last_batch: 0,
+            outcomes: Vec::new(),
+            receipts: Vec::new(),
+            known_to: BTreeSet::new(),
+        }
+    }
+
+    /// Whether the window has room. The caller takes no more messages from its source otherwise.
+    pub(crate) fn has_room(&self) -> bool {
+        self.in_flight_bytes < IN_FLIGHT_MAX
+    }
+
+    /// The outcomes since the last call, one for each publish and queue: true if it was taken.
+    pub(crate) fn outcomes(&mut self) -> Drain<'_, (Tag, bool)> {
+        self.outcomes.drain(..)
+    }
+
+    /// Adds a settlement to the next batch.
+    #[inline]
+    pub(crate) fn settle(&mut self, target: Target, settled: Settled) {
+        let index = self.outgoing(target);
+        self.outgoing[index].settled.push(settled);
+    }
+
+    /// Sends a settlement at once; `receipt` comes back through [`Self::receipts`].
+    pub(crate) fn settle_with_receipt(&mut self, shard: ShardId, settled: Settled, receipt: u64) {
+        let index = self.outgoing(Target::Shard(shard));
+        self.outgoing[index].settled.push(settled);
+        self.outgoing[index].receipts.push(receipt);
+        self.flush_one(index);
+    }
+
+    /// The receipts since the last call: true if the log has the settlement, false if no leader was
+    /// there to take it.
+    pub(crate) fn receipts(&mut self) -> Vec<(u64, bool)> {
+        std::mem::take(&mut self.receipts)
+    }
+
+    /// Notes a lane that hears of the session by other means than a batch.
+    pub(crate) fn make_known_to(&mut self, address: Address) {
+        self.known_to.insert(address);
+    }
+
+    /// The lanes that know of the session.
+    pub(crate) fn known_to(&self) -> &BTreeSet<Address> {
+        &self.known_to
+    }
+
+    /// Tells the lanes that the session is over.
+    pub(crate) fn leave(&self) {
+        for &address in &self.known_to {
+            // A lane that is out of reach has let go of the session with its link.
+            let _ = self
+                .node
+                .send_to_lane(address, ToOwner::SessionGone(self.id));
+        }
+    }
+
+    /// Puts a message into the batches of its queues' owners. Returns how many outcomes will come.
+    #[inline]
+    fn enqueue(&mut self, draft: &Draft<'_>, flags: Flags, hops: &[Hop], tag: Option<Tag>) -> u32 {
+        let persistent = delivery_mode(draft.properties) == Some(2);
+        self.enqueue_with(hops, tag, |block| {
+            let start = block.len();
+            append_head(
+                block,
+                draft.exchange,
+                draft.routing_key,
+                draft.properties,
+                draft.body.len(),
+                persistent,
+            );
+            flags.set_in(&mut block[start..]);
+            block.extend_from_slice(draft.body);
+        })
+    }
+
+    /// The same for the record that `write` appends, once for each owner.
+    #[inline]
+    fn enqueue_with(
+        &mut self,
+        hops: &[Hop],
+        tag: Option<Tag>,
+        write: impl Fn(&mut Vec<u8>),
+    ) -> u32 {
+        // The record's offset and length in each batch that has it already.
+        let mut written: SmallVec<[(u16, (u32, u32)); 4]> = SmallVec::new();
+        for hop in hops {
+            let Some(index) = hop.outgoing else {
+                self.outcomes.extend(tag.map(|tag| (tag, false)));
+                continue;
+            };
+            let out = &mut self.outgoing[usize::from(index)];
+            let known = written.iter().find(|(i, _)| *i == index).map(|(_, at)| *at);
+            let (offset, len) = known.unwrap_or_else(|| {
+                let offset = out.block.len();
+                write(&mut out.block);
+                let at = (offset as u32, (out.block.len() - offset) as u32);
+                if hops.len() > 1 {
+                    written.push((index, at));
+                }
+                at
+            });
+            if let Some(tag) = tag {
+                out.tagged.push(out.items.len() as u32, tag);
+            }
+            let queue = hop.queue;
+            out.items.push(Item { queue, offset, len });
+        }
+        for hop in hops {
+            if let Some(index) = hop.outgoing
+                && self.outgoing[usize::from(index)].block.len() >= BATCH_BYTES
+            {
+                self.flush_one(usize::from(index));
+            }
+        }
+        hops.len() as u32
+    }
+
+    /// The index of a target's next batch.
+    fn outgoing(&mut self, target: Target) -> usize {
+        let known = self.outgoing.iter().position(|o| o.target == target);
+        known.unwrap_or_else(|| {
+            self.outgoing.push(Outgoing::new(target));
+            self.outgoing.len() - 1
+        })
+    }
+}

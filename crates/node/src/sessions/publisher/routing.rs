@@ -1,0 +1,298 @@
+//! The way of a user's message to its queues: permissions, routes, `CC` and `BCC`.
+//!
+//! Cost: a route and the permissions along it are looked up once for each version of the table.
+
+use super::routes::{Hop, Known, RouteCache, Sought};
+use super::{Draft, Hops, Publisher, Tag, Target, copies};
+use crate::access::audit::{self, Who};
+use crate::access::permissions::{Access, Permissions};
+use crate::sessions::replies;
+use crate::shards::owners::{Address, Owners, lane_of};
+use smallvec::SmallVec;
+use tokio::time::Instant;
+use warren_model::command::Place;
+use warren_model::head::Flags;
+use warren_model::{Level, NodeId, QueueId, Refusal};
+use warren_protocol::{Properties, SYNTAX_ERROR, TableBuilder, property_flags};
+use warren_routing::Table;
+
+/// The user who publishes. A publisher has the same one all its life, since the routes that it
+/// remembers were found with that user's permissions.
+pub(crate) struct Author<'a> {
+    pub(crate) user: &'a str,
+    pub(crate) vhost: &'a str,
+    pub(crate) permissions: &'a Permissions,
+    /// For the audit log.
+    pub(crate) who: &'a dyn Fn() -> Who,
+}
+
+/// What a message's headers add to its way.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ByHeaders<'a> {
+    /// The keys of `CC` and `BCC`.
+    pub(super) copies: &'a [u8],
+    pub(super) flags: Flags,
+}
+
+impl Publisher {
+    /// Routes a message and puts it into its batches. Returns how many outcomes will come if it has
+    /// a tag: 0 if it has no route. The caller sees to it that the node may route.
+    #[inline]
+    pub(crate) fn publish(
+        &mut self,
+        author: &Author<'_>,
+        draft: &Draft<'_>,
+        tag: Option<Tag>,
+    ) -> Result<u32, Refusal> {
+        self.with_way(author, draft, |publisher, draft, hops, by_headers| {
+            publisher.passing.intake.to_confirm += u64::from(tag.is_some());
+            publisher.dispatch(author.vhost, draft, hops, by_headers, tag)
+        })
+    }
+
+    /// Calls `then` with the message as its queues get it, those queues, and what its headers add.
+    #[inline]
+    pub(super) fn with_way<R>(
+        &mut self,
+        author: &Author<'_>,
+        draft: &Draft<'_>,
+        then: impl FnOnce(&mut Self, &Draft<'_>, &[Hop], ByHeaders<'_>) -> R,
+    ) -> Result<R, Refusal> {
+        if !property_flags(draft.properties).is_ok_and(|f| f.has_headers()) {
+            let hops = self.way(author, draft, &[])?;
+            return Ok(then(self, draft, &hops, ByHeaders::default()));
+        }
+        let properties = Properties::parse(draft.properties)
+            .map_err(|_| Refusal::new(SYNTAX_ERROR, "malformed properties"))?;
+        let copies = copies::of(properties.headers.unwrap_or_default())?;
+        let hops = self.way(author, draft, &copies)?;
+        let flags = self.flags(author.vhost, draft, &properties)?;
+        let keeps_bcc = flags.has(Flags::BLIND_COPIES);
+        let rewritten = (!keeps_bcc).then(|| without_bcc(&properties)).flatten();
+        let properties = rewritten.as_deref().unwrap_or(draft.properties);
+        Ok(then(
+            self,
+            &Draft {
+                properties,
+                ..*draft
+            },
+            &hops,
+            ByHeaders {
+                copies: &copies,
+                flags,
+            },
+        ))
+    }
+
+    /// The flags of a message's record. Nodes of older releases would pass over them.
+    fn flags(
+        &self,
+        vhost: &str,
+        draft: &Draft<'_>,
+        properties: &Properties<'_>,
+    ) -> Result<Flags, Refusal> {
+        let headers = properties.headers.unwrap_or_default();
+        if Flags::of_publish(headers, true) == Flags::default() {
+            return Ok(Flags::default());
+        }
+        let table = self.node.metadata().table().read();
+        let flags = Flags::of_publish(headers, table.delays(vhost, draft.exchange));
+        match (table.level() >= Level::QUEUE_RULES, flags.delay_header()) {
+            (true, _) => Ok(flags),
+            (false, None) => Ok(Flags::default()),
+            (false, Some(header)) => Err(Refusal::precondition_failed(format!(
+                "the header '{header}' takes a newer release on all nodes"
+            ))),
+        }
+    }
+
+    /// Gives a message to its queues and reply addresses. Returns how many outcomes will come.
+    #[inline]
+    pub(super) fn dispatch(
+        &mut self,
+        vhost: &str,
+        draft: &Draft<'_>,
+        hops: &[Hop],
+        ByHeaders { copies, flags }: ByHeaders<'_>,
+        tag: Option<Tag>,
+    ) -> u32 {
+        let queues = self.enqueue(draft, flags, hops, tag);
+        // No queue has an address for its name.
+        if queues > 0 && copies.is_empty() {
+            return queues;
+        }
+        queues + self.reply(vhost, draft, copies, tag)
+    }
+
+    fn reply(&mut self, vhost: &str, draft: &Draft<'_>, copies: &[u8], tag: Option<Tag>) -> u32 {
+        let addresses = reply_addresses(draft, copies);
+        for &(node, address) in &addresses {
+            let blind = (!copies.is_empty())
+                .then(|| without_bcc(&Properties::parse(draft.properties).ok()?));
+            let head = replies::Head {
+                vhost: vhost.to_owned(),
+                address: address.to_owned(),
+                properties: blind.flatten().unwrap_or_else(|| draft.properties.to_vec()),
+            };
+            let is_sent = replies::send(&self.node, node, head, draft.body);
+            self.outcomes.extend(tag.map(|tag| (tag, is_sent)));
+        }
+        addresses.len() as u32
+    }
+
+    /// Tells the node what was published to exchanges since the last time.
+    pub(crate) fn count_traffic(&mut self, at: Instant) {
+        self.node
+            .count_intake(std::mem::take(&mut self.passing.intake));
+        if !self.passing.flush(at) {
+            self.cache = RouteCache::default();
+        }
+    }
+
+    /// The way of a message, if its author may use all of its keys: remembered, or found in the
+    /// routing table.
+    #[inline]
+    fn way(
+        &mut self,
+        author: &Author<'_>,
+        draft: &Draft<'_>,
+        copies: &[u8],
+    ) -> Result<Hops, Refusal> {
+        let sought = Sought {
+            exchange: draft.exchange,
+            key: draft.routing_key,
+            copies,
+        };
+        let version = self.node.metadata().table().version();
+        let Some(known) = self.cache.find(version, sought) else {
+            return self.find_route(author, draft, sought);
+        };
+        let hops = known.hops.into();
+        self.node.denials().count(known.denied);
+        self.passing.count(known.number, known.hops.len());
+        self.passing
+            .intake
+            .count(draft.body.len(), known.hops.len());
+        Ok(hops)
+    }
+
+    fn find_route(
+        &mut self,
+        author: &Author<'_>,
+        draft: &Draft<'_>,
+        sought: Sought<'_>,
+    ) -> Result<Hops, Refusal> {
+        let keys: SmallVec<[&[u8]; 4]> = std::iter::once(sought.key)
+            .chain(copies::keys(sought.copies))
+            .collect();
+        let (node, vhost) = (self.node.clone(), author.vhost);
+        let table = node.metadata().table().read();
+        let exchange = String::from_utf8_lossy(draft.exchange);
+        let permissions = author.permissions;
+        if let Err(refusal) =
+            permissions.check_publish(&table, author.user, vhost, &exchange, &keys)
+        {
+            let who = (author.who)();
+            audit::change_refused(&who, "exchange.publish", vhost, &exchange, &refusal.text);
+            return Err(refusal);
+        }
+        let ask = warren_routing::Publish {
+            vhost,
+            exchange: draft.exchange,
+            routing_keys: &keys,
+            properties: draft.properties,
+        };
+        table
+            .route(&ask, &mut self.route)
+            .map_err(|e| e.refusal())?;
+        let number = self.passing.number(node.traffic(), vhost, draft.exchange);
+        let owners = node.owners(&table);
+        let mut hops = Hops::with_capacity(self.route.queues.len());
+        let checks = node.settings().queue_write_checks;
+        let mut denied = 0;
+        for i in 0..self.route.queues.len() {
+            let queue = self.route.queues[i];
+            if checks && self.is_denied(author, &table, queue.id, &exchange) {
+                denied += 1;
+            } else {
+                hops.push(self.hop(&owners, queue.id, queue.place));
+            }
+        }
+        if self.route.cacheable {
+            let known = Known {
+                hops: &hops,
+                denied,
+                number,
+            };
+            self.cache.remember(table.index(), sought, known);
+        }
+        node.denials().count(denied);
+        self.passing.count(number, hops.len());
+        self.passing.intake.count(draft.body.len(), hops.len());
+        Ok(hops)
+    }
+
+    pub(super) fn hop(&mut self, owners: &Owners, queue: QueueId, place: Place) -> Hop {
+        let target = match place {
+            Place::Shard(shard) => Some(Target::Shard(shard)),
+            Place::Node(node, incarnation) => {
+                let (owner, lane) = (owners.of_incarnation(node, incarnation), lane_of(queue));
+                owner.map(|node| Target::Lane(Address { node, lane }))
+            }
+        };
+        let outgoing = target.map(|target| self.outgoing(target) as u16);
+        Hop { queue, outgoing }
+    }
+
+    /// Whether the author may not write to a queue that a message was routed to.
+    fn is_denied(
+        &self,
+        author: &Author<'_>,
+        table: &Table,
+        queue: QueueId,
+        exchange: &str,
+    ) -> bool {
+        let Some(view) = table.queue_by_id(queue) else {
+            return false;
+        };
+        let (user, vhost, name) = (author.user, author.vhost, view.name);
+        let is_allowed = author
+            .permissions
+            .allow(table, user, vhost, Access::Write, name);
+        if !is_allowed {
+            self.node.denials().tell(author.who, vhost, exchange, name);
+        }
+        !is_allowed
+    }
+}
+
+/// The reply addresses among a message's keys, each once. The default exchange alone leads there.
+pub(super) fn reply_addresses<'a>(
+    draft: &Draft<'a>,
+    copies: &'a [u8],
+) -> SmallVec<[(NodeId, &'a str); 1]> {
+    let mut addresses = SmallVec::new();
+    if draft.exchange.is_empty() {
+        let keys = std::iter::once(draft.routing_key).chain(copies::keys(copies));
+        addresses.extend(keys.filter_map(replies::parse));
+        addresses.sort_unstable();
+        addresses.dedup();
+    }
+    addresses
+}
+
+/// The property list without the header `BCC`, if it has that.
+fn without_bcc(properties: &Properties<'_>) -> Option<Vec<u8>> {
+    let headers = properties.headers.filter(|h| h.get("BCC").is_some())?;
+    let mut kept = TableBuilder::default();
+    for (name, value) in headers.iter().filter(|(name, _)| name.as_bytes() != b"BCC") {
+        kept.put_value(name.as_bytes(), &value);
+    }
+    let (headers, mut rewritten) = (Some(kept.as_table()), Vec::new());
+    Properties {
+        headers,
+        ..*properties
+    }
+    .encode(&mut rewritten);
+    Some(rewritten)
+}

@@ -1,0 +1,138 @@
+//! One message of a user who has no connection, as the HTTP API publishes it.
+//!
+//! Checks, permissions and counts are those of a mandatory publish on a channel with confirms.
+
+use super::standalone::{Interrupted, LEASE_PAUSE, Standalone};
+use super::{Author, Draft, Tag};
+use crate::access::audit::{self, Who};
+use crate::access::permissions::{Permissions, may_impersonate};
+use crate::node::Node;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use warren_model::Refusal;
+use warren_session::{MessageCounts, check_properties, check_size, with_reply_address};
+
+/// A content header's frame without its properties: class, weight and body size.
+const HEADER_FRAME_BYTES: usize = warren_protocol::FRAME_OVERHEAD + 12;
+
+/// The reason why a message is not known to be in its queues.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PublishError {
+    /// The message is wrong, its exchange is missing, or the user may not publish it.
+    #[error("{}", .0.text)]
+    Refused(Refusal),
+    /// An alarm holds publishers back.
+    #[error("publishers are blocked: a node is low on memory or disk")]
+    Blocked,
+    /// The node may not route.
+    #[error("this node has lost contact with the majority of the cluster and does not route")]
+    NoLease,
+    /// One of its queues has not taken it.
+    #[error("the message was not taken: a queue is full, or its owner cannot be reached now")]
+    NotTaken,
+    /// No outcome has come, for this reason.
+    #[error("{0}; whether it was carried out is not known")]
+    Unknown(String),
+}
+
+/// Publishes a message for a user who has logged in, and waits until its queues have it, for
+/// `patience` at most. False if it was routed to no queue.
+///
+/// # Errors
+/// See [`PublishError`].
+pub async fn publish(
+    node: &Arc<Node>,
+    who: &Who,
+    vhost: &str,
+    draft: &Draft<'_>,
+    patience: Duration,
+) -> Result<bool, PublishError> {
+    let until = Instant::now() + patience;
+    if node.alarm() {
+        return Err(PublishError::Blocked);
+    }
+    while !node.metadata().may_route() {
+        if Instant::now() >= until {
+            return Err(PublishError::NoLease);
+        }
+        sleep(LEASE_PAUSE).await;
+    }
+    check(node, who, vhost, draft).map_err(PublishError::Refused)?;
+    let mut session = Standalone::open(node);
+    let queues = begin(&mut session, who, vhost, draft).map_err(PublishError::Refused)?;
+    let outcome = timeout_at(until, is_taken_by_all(&mut session, queues)).await;
+    let counts = MessageCounts {
+        publish: 1,
+        confirm: matches!(outcome, Ok(Ok(true))).into(),
+        return_unroutable: (queues == 0).into(),
+        ..MessageCounts::default()
+    };
+    node.count_messages(counts, Instant::now());
+    match outcome {
+        Ok(Ok(true)) => Ok(queues > 0),
+        Ok(Ok(false)) => Err(PublishError::NotTaken),
+        Ok(Err(why)) => Err(PublishError::Unknown(why.to_string())),
+        Err(_) => Err(PublishError::Unknown(format!(
+            "nobody answered the request within {} s: the queue's owner may be out of reach",
+            patience.as_secs()
+        ))),
+    }
+}
+
+fn check(node: &Node, who: &Who, vhost: &str, draft: &Draft<'_>) -> Result<(), Refusal> {
+    let (table, user) = (node.metadata().table().read(), &who.user);
+    if table.permission(user, vhost).is_none() {
+        let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
+        let exchange = String::from_utf8_lossy(draft.exchange);
+        audit::change_refused(who, "exchange.publish", vhost, &exchange, &reason);
+        return Err(Refusal::access_refused(reason));
+    }
+    let limits = node.settings().limits;
+    check_size(draft.body.len() as u64, limits.message_max)?;
+    // Consumers get the properties in one frame.
+    let (frame, max) = (
+        draft.properties.len() + HEADER_FRAME_BYTES,
+        limits.frame_max,
+    );
+    if max != 0 && frame > max as usize {
+        let text = format!("the properties need a frame of {frame} bytes; frame_max is {max}");
+        return Err(Refusal::precondition_failed(text));
+    }
+    with_reply_address(draft.properties, None)?;
+    check_properties(draft.properties, user, || may_impersonate(&table, user))
+}
+
+/// Returns how many outcomes will come.
+fn begin(
+    session: &mut Standalone,
+    who: &Who,
+    vhost: &str,
+    draft: &Draft<'_>,
+) -> Result<u32, Refusal> {
+    let author = Author {
+        user: &who.user,
+        vhost,
+        permissions: &Permissions::default(),
+        who: &|| who.clone(),
+    };
+    let tag = Tag {
+        series: 0,
+        sequence: 0,
+    };
+    let queues = session.publisher.publish(&author, draft, Some(tag))?;
+    session.publisher.count_traffic(Instant::now());
+    Ok(queues)
+}
+
+async fn is_taken_by_all(session: &mut Standalone, mut open: u32) -> Result<bool, Interrupted> {
+    let mut by_all = true;
+    while open > 0 {
+        session.turn().await?;
+        for (_, is_taken) in session.publisher.outcomes() {
+            open -= 1;
+            by_all &= is_taken;
+        }
+    }
+    Ok(by_all)
+}

@@ -1,0 +1,287 @@
+//! Direct reply-to: addresses of consumers without a queue, and the way to them from any node.
+//!
+//! An address names its node and has 128 random bits; that node alone knows whose it is, and only
+//! publishers of the same virtual host reach it. A reply goes straight to the consumer's session,
+//! over a link if need be: no log and no table knows of it, and it arrives at most once.
+//! Between nodes: a frame of the publish lane whose head is [`MARK`] and an archive of [`Head`], with
+//! the body as its bulk. The same frame as a request asks whether the address lives.
+//! Invariant: the replies that wait for a connection or a link are bounded; more are dropped.
+
+use crate::node::Node;
+use crate::sessions::connection::Inbox;
+use crate::wire::Malformed;
+use bytes::Bytes;
+use hashbrown::HashMap;
+use parking_lot::RwLock;
+use rkyv::{Archive, Deserialize, Serialize, rancor};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use warren_model::{Level, NodeId, Refusal};
+use warren_session::REPLY_TO;
+use warren_transport::{Frame, Lane, ReplyTo, Transport};
+
+/// The first byte of a head, where other frames have the number of a lane.
+const MARK: u8 = 254;
+/// The answer's head if an address lives.
+const LIVES: &[u8] = &[1];
+/// A reply is dropped while so much waits for its connection, or for its link.
+pub(crate) const WAITING_BYTES_MAX: u64 = 64 << 20;
+/// The memory of a waiting reply besides its properties and body.
+const BYTES_A_REPLY: usize = 512;
+/// An address whose node does not answer within this time counts as gone.
+const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+
+/// A reply without its body.
+#[derive(Archive, Serialize, Deserialize, PartialEq, Eq, Debug)]
+pub(crate) struct Head {
+    pub(crate) vhost: String,
+    pub(crate) address: String,
+    pub(crate) properties: Vec<u8>,
+}
+
+impl Head {
+    fn encode(&self) -> Option<Vec<u8>> {
+        let archive = rkyv::to_bytes::<rancor::Error>(self)
+            .inspect_err(|error| tracing::error!(%error, "a direct reply could not be encoded"))
+            .ok()?;
+        Some([&[MARK], &archive[..]].concat())
+    }
+
+    fn decode(head: &[u8]) -> Result<Self, Malformed> {
+        let archive = head.get(1..).unwrap_or_default();
+        Ok(rkyv::from_bytes::<Self, rancor::Error>(archive)?)
+    }
+}
+
+/// The consumer behind an address.
+pub(crate) struct Recipient {
+    pub(crate) vhost: String,
+    pub(crate) consumer: u32,
+    pub(crate) inbox: mpsc::UnboundedSender<Inbox>,
+    /// Of all replies in that inbox.
+    pub(crate) waiting_bytes: Arc<AtomicU64>,
+}
+
+/// A node's addresses.
+#[derive(Default)]
+pub(crate) struct Recipients(RwLock<HashMap<String, Arc<Recipient>>>);
+
+impl Recipients {
+    fn find(&self, head: &Head) -> Option<Arc<Recipient>> {
+        let all = self.0.read();
+        all.get(&head.address)
+            .filter(|r| r.vhost == head.vhost)
+            .cloned()
+    }
+}
+
+/// An address of this node, which lives until this is dropped.
+pub(crate) struct ReplyAddress {
+    node: Arc<Node>,
+    pub(crate) name: String,
+}
+
+impl ReplyAddress {
+    pub(crate) fn open(node: &Arc<Node>, recipient: Recipient) -> Result<Self, Refusal> {
+        if !all_understand(node) {
+            return Err(Refusal::precondition_failed(
+                "direct reply-to is available once all nodes of the cluster are upgraded",
+            ));
+        }
+        let name = format!("{REPLY_TO}.{:016x}.{}", node.id().0, node.unique_name());
+        let mut all = node.recipients().0.write();
+        all.insert(name.clone(), Arc::new(recipient));
+        Ok(Self {
+            node: node.clone(),
+            name,
+        })
+    }
+}
+
+impl Drop for ReplyAddress {
+    fn drop(&mut self) {
+        self.node.recipients().0.write().remove(&self.name);
+    }
+}
+
+/// A reply in its session's inbox. It counts as the node's memory until it is dropped.
+#[derive(Debug)]
+pub(crate) struct DirectReply {
+    pub(crate) consumer: u32,
+    pub(crate) head: Head,
+    pub(crate) body: Vec<u8>,
+    bytes: u64,
+    waiting_bytes: Arc<AtomicU64>,
+    node: Weak<Node>,
+}
+
+impl Drop for DirectReply {
+    fn drop(&mut self) {
+        self.waiting_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        if let Some(node) = self.node.upgrade() {
+            node.account(self.bytes, 0);
+        }
+    }
+}
+
+/// The node and the address that a routing key names, if it is an address.
+#[inline]
+pub(crate) fn parse(key: &[u8]) -> Option<(NodeId, &str)> {
+    let rest = key.strip_prefix(REPLY_TO.as_bytes())?.strip_prefix(b".")?;
+    let (node, _) = str::from_utf8(rest).ok()?.split_once('.')?;
+    let node = NodeId(u64::from_str_radix(node, 16).ok()?);
+    Some((node, str::from_utf8(key).ok()?))
+}
+
+/// Sends a reply on its way. False if this node has dropped it for lack of room; a reply to nobody
+/// counts as sent.
+pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: Head, body: &[u8]) -> bool {
+    if to == node.id() {
+        return hand_over(node, head, body);
+    }
+    let (Some(transport), Some(head)) = (links(node), head.encode()) else {
+        return false;
+    };
+    if transport.queued_bytes(to, Lane::Publish) as u64 >= WAITING_BYTES_MAX {
+        return false;
+    }
+    // A node that is not linked has no callers that could be answered.
+    let _ = transport.send(
+        to,
+        Lane::Publish,
+        Frame::new(head, Bytes::copy_from_slice(body)),
+    );
+    true
+}
+
+/// Whether an address has its consumer, at whichever node.
+pub(crate) async fn lives(node: &Node, vhost: &str, address: &str) -> bool {
+    let Some((at, _)) = parse(address.as_bytes()) else {
+        return false;
+    };
+    let head = Head {
+        vhost: vhost.to_owned(),
+        address: address.to_owned(),
+        properties: Vec::new(),
+    };
+    if at == node.id() {
+        return node.recipients().find(&head).is_some();
+    }
+    let (Some(transport), Some(head)) = (links(node), head.encode()) else {
+        return false;
+    };
+    let asked = transport.request(at, Lane::Publish, Frame::of_head(head), ANSWER_DEADLINE);
+    asked.await.is_ok_and(|answer| answer.head == LIVES)
+}
+
+/// Whether a peer's frame on the publish lane is for this module.
+pub(crate) fn is_marked(frame: &Frame) -> bool {
+    frame.head.first() == Some(&MARK)
+}
+
+/// A peer's [`send`].
+pub(crate) fn receive(node: &Arc<Node>, frame: &Frame) -> Result<(), Malformed> {
+    hand_over(node, Head::decode(&frame.head)?, &frame.bulk);
+    Ok(())
+}
+
+/// A peer's [`lives`].
+pub(crate) fn answer(node: &Node, frame: &Frame, to: ReplyTo) {
+    let lives = Head::decode(&frame.head).is_ok_and(|head| node.recipients().find(&head).is_some());
+    to.send(Frame::of_head(if lives { LIVES } else { &[] }));
+}
+
+fn hand_over(node: &Arc<Node>, head: Head, body: &[u8]) -> bool {
+    let Some(recipient) = node.recipients().find(&head) else {
+        return true;
+    };
+    if recipient.waiting_bytes.load(Ordering::Relaxed) >= WAITING_BYTES_MAX {
+        tracing::debug!(
+            vhost = head.vhost,
+            "a direct reply is dropped: its client does not read"
+        );
+        return false;
+    }
+    let bytes = (head.properties.len() + body.len() + BYTES_A_REPLY) as u64;
+    recipient.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+    node.account(0, bytes);
+    let reply = DirectReply {
+        consumer: recipient.consumer,
+        head,
+        // A part of a link's buffer would pin all of it.
+        body: body.to_vec(),
+        bytes,
+        waiting_bytes: recipient.waiting_bytes.clone(),
+        node: Arc::downgrade(node),
+    };
+    // The session may have ended just now.
+    let _ = recipient.inbox.send(Inbox::DirectReply(Box::new(reply)));
+    true
+}
+
+fn all_understand(node: &Node) -> bool {
+    node.metadata().table().read().level() >= Level::DIRECT_REPLIES
+}
+
+fn links(node: &Node) -> Option<&Transport> {
+    node.transport().filter(|_| all_understand(node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{start, start_knowing};
+
+    fn head(vhost: &str, address: &str) -> Head {
+        Head {
+            vhost: vhost.into(),
+            address: address.into(),
+            properties: vec![0, 0],
+        }
+    }
+
+    fn recipient() -> (Recipient, mpsc::UnboundedReceiver<Inbox>) {
+        let (inbox, mail) = mpsc::unbounded_channel();
+        let recipient = Recipient {
+            vhost: "/".into(),
+            consumer: 1,
+            inbox,
+            waiting_bytes: Arc::default(),
+        };
+        (recipient, mail)
+    }
+
+    #[test]
+    fn a_head_keeps_its_bytes() {
+        let golden = b"\xfe\0\0/\xff\xff\xff\xff\xff\xff\xffa\xff\xff\xff\xff\xff\xff\xff\xee\xff\xff\xff\x02\0\0\0";
+        assert_eq!(head("/", "a").encode().unwrap(), golden);
+        assert_eq!(Head::decode(golden).unwrap(), head("/", "a"));
+        for end in 0..golden.len() {
+            assert!(Head::decode(&golden[..end]).is_err(), "{end}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn replies_that_nobody_reads_are_bounded_and_counted() {
+        let (node, (recipient, mut mail)) = (start().await, recipient());
+        let address = ReplyAddress::open(&node, recipient).unwrap();
+        let body = vec![0; 1 << 20];
+        let reply = || send(&node, node.id(), head("/", &address.name), &body);
+        assert_eq!((0..70).filter(|_| reply()).count(), 64);
+        assert!(node.queued_bytes() >= WAITING_BYTES_MAX);
+        drop(mail.recv().await);
+        assert!(reply());
+        drop(mail);
+        assert_eq!(node.queued_bytes(), 0);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_cluster_with_older_nodes_has_no_addresses() {
+        let node = start_knowing(Level(2)).await;
+        let refusal = ReplyAddress::open(&node, recipient().0).err().unwrap();
+        assert!(refusal.text.contains("upgraded"), "{refusal:?}");
+        assert!(!send(&node, NodeId(1), head("/", "a"), b""));
+    }
+}

@@ -1,0 +1,97 @@
+//! Replicas that are not yet where the ring wants them: what somebody waits for before the next node is stopped.
+//!
+//! The ring changes at once, placements with it, and replicas follow at their pace. Only a shard's leader knows who votes by now and who has caught up.
+
+use crate::node::Node;
+use crate::shards::replicas::{has_caught_up, wanted_replicas};
+use serde::{Deserialize, Serialize};
+use warren_consensus::ShardStatus;
+use warren_model::NodeId;
+
+/// A replica that is on its way.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaMove {
+    /// Its shard.
+    pub shard: u16,
+    /// The node that is to have it, or not to have it any more.
+    pub node: u64,
+    /// Whether the node is to have it: it has no vote yet, or lacks something.
+    pub arrives: bool,
+}
+
+impl Node {
+    /// Those of the shards that this node leads. One on a node that is down is on no way: it waits for its node.
+    pub(crate) fn replica_moves(&self) -> Vec<ReplicaMove> {
+        let table = self.metadata().table().read();
+        let owners = self.owners(&table);
+        let is_up = |node: &NodeId| table.node(*node).is_some_and(|known| known.up);
+        let mut all = Vec::new();
+        for (shard, _) in self.leaders().of(self.id()) {
+            let Some(status) = self.shards().status(shard) else {
+                continue;
+            };
+            let wanted = wanted_replicas(&table, &owners, shard);
+            let on_their_way = moves(&status, self.id(), &wanted);
+            let moves = on_their_way.filter(|(node, arrives)| !arrives || is_up(node));
+            all.extend(moves.map(|(node, arrives)| ReplicaMove {
+                shard: shard.0,
+                node: node.0,
+                arrives,
+            }));
+        }
+        all
+    }
+}
+
+/// Nodes that are to have a shard's replica and whose vote does not count yet or that lack something; and those that have one still.
+fn moves<'a>(
+    status: &'a ShardStatus,
+    leader: NodeId,
+    wanted: &'a [NodeId],
+) -> impl Iterator<Item = (NodeId, bool)> + 'a {
+    let counts = move |node: &NodeId| {
+        let votes = status.voter_sets.iter().all(|set| set.contains(node));
+        votes && (*node == leader || has_caught_up(status, *node))
+    };
+    let arrive = wanted.iter().filter(move |node| !counts(node));
+    let members = status.voters.iter().chain(&status.learners);
+    let leave = members.filter(|node| !wanted.contains(node));
+    let arrive = arrive.map(|node| (*node, true));
+    arrive.chain(leave.map(|node| (*node, false)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shards::quorum_critical;
+
+    #[test]
+    fn a_replica_is_on_its_way_until_its_vote_counts_and_it_has_everything() {
+        let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+        let status = |sets: &[&[u64]], learners: &[u64], behind: u64| {
+            let mut voters: Vec<NodeId> = sets.iter().flat_map(|set| nodes(set)).collect();
+            voters.sort_unstable();
+            voters.dedup();
+            let matched = |node| (node, Some(if node == behind { 10 } else { 9_000 }));
+            ShardStatus {
+                voter_sets: sets.iter().map(|set| nodes(set)).collect(),
+                voters,
+                learners: nodes(learners),
+                ..quorum_critical::tests::status(9_000, &[2, 3, 4].map(matched))
+            }
+        };
+        let found = |status: &ShardStatus, wanted: &[u64]| {
+            let wanted = nodes(wanted);
+            let found = moves(status, NodeId(1), &wanted).map(|(node, arrives)| (node.0, arrives));
+            found.collect::<Vec<_>>()
+        };
+        let all: &[u64] = &[1, 2, 3];
+        assert_eq!(found(&status(&[all], &[], 0), all), []);
+        assert_eq!(found(&status(&[all], &[], 3), all), [(3, true)]);
+        assert_eq!(found(&status(&[&[1, 3]], &[2], 0), all), [(2, true)]);
+        assert_eq!(found(&status(&[&[1, 3], all], &[], 0), all), [(2, true)]);
+        let replaced = status(&[all], &[], 0);
+        assert_eq!(found(&replaced, &[1, 2, 4]), [(4, true), (3, false)]);
+    }
+}
