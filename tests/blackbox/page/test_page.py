@@ -332,6 +332,7 @@ def test_definitions_go_out_and_come_in_after_a_dry_run(api, vhost, tab):
     exported = download.value.path().read_bytes()
     assert len(json.loads(exported)["bindings"]) == len(shop.BINDINGS)
     tab.fill(tab.page.locator("aside"), Scope=vhost)
+    expect(tab.main).to_contain_text(f"Of virtual host “{vhost}”")
     for content, said in ((b"{", "cannot be imported"), (exported, "Dry run of")):
         tab.main.get_by_label("File").set_input_files({"name": "shop.json", "mimeType": "application/json", "buffer": content})
         expect(tab.main).to_contain_text(said)

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 from playwright.sync_api import expect
 
 from targets import eventually
 
 pytestmark = pytest.mark.alone("a browser takes a whole processor, and its time is measured")
+
+#: Milliseconds from the request for the page to its first view, by the browser's clock: the test's own polling would add to them.
+STOPWATCH = """window.drawn = new Promise((done) => {
+    const look = () => document.querySelector("main")?.textContent.includes("100,000 queues") && done(performance.now());
+    new MutationObserver(look).observe(document, {childList: true, subtree: true});
+})"""
 
 
 def test_a_node_dies_meanwhile_as_the_ring_foretold(cluster, api, new_tab):
@@ -53,11 +57,12 @@ def test_the_first_view_of_100_000_queues_takes_less_than_a_second(api, tab):
         api.post("definitions", "/", body={"queues": [{"name": f"q-{n:06}", "durable": True} for n in range(first, first + 10_000)]})
 
     def seconds():
-        begun = time.monotonic()
         tab.page.reload()
-        tab.main.get_by_text("100,000 queues").wait_for()
-        return time.monotonic() - begun
+        taken = tab.page.evaluate("drawn") / 1000
+        print(f"{tab.page.url}: {taken:.2f} s")
+        return taken
 
+    tab.page.add_init_script(STOPWATCH)
     for view in ("", "queues"):
         tab.go(view)
         # Other work on the machine only ever adds time, so the best try is the page's own.

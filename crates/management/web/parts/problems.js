@@ -33,6 +33,7 @@ export function problems(findings) {
     ...findings.nodes.flatMap((node) => [...ofNode(node, findings.nodes)]),
     ...ofMessages(findings),
   ];
+  all.sort((a, b) => Number(b.matches(".bad")) - Number(a.matches(".bad")));
   const well = findings.nodes.length
     ? "Every node runs, every shard has a leader, and no publisher is blocked."
     : "This node serves clients, and no publisher is blocked.";

@@ -4,7 +4,7 @@
 import { h, svg, update, withValue } from "../lib/dom.js";
 import { has, loadSession, logOut, scope, session, vhosts } from "../lib/session.js";
 import { address } from "../lib/view.js";
-import { GROUPS } from "../sections.js";
+import { GROUPS, openView } from "../sections.js";
 import { select } from "./fields.js";
 import { button, notice } from "./widgets.js";
 
@@ -42,13 +42,31 @@ export class Shell extends HTMLElement {
     scrollTo(0, 0);
   }
 
-  #show() {
+  async #show() {
     const { section, names, query } = place();
-    const Kind = (names.length && section?.one) || section?.all;
-    this.#view = Kind && new Kind(names, query);
-    this.#main.replaceChildren(this.#view ?? notice("warn", "There is no such view for you."));
+    const standIn = section
+      ? h("p", "loading", "Loading…")
+      : notice("warn", "There is no such view for you.");
+    this.#view = undefined;
+    this.#main.replaceChildren(standIn);
     document.title = [names.at(-1), section?.title, "Warren"].filter(Boolean).join(" · ");
     this.#drawSide();
+    if (!section) return;
+    try {
+      const view = await openView(section, names, query);
+      // The user may have gone on meanwhile.
+      if (standIn.isConnected) this.#view = view;
+      standIn.replaceWith(view);
+    } catch (error) {
+      console.warn(error);
+      standIn.replaceWith(
+        notice(
+          "bad",
+          "This view cannot be fetched",
+          "Reload the page when the node answers again.",
+        ),
+      );
+    }
   }
 
   async #refresh() {

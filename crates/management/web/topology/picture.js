@@ -32,9 +32,9 @@ export function picture(boxes, setting) {
   const drawn = edges.map((edge) => {
     const [x, y] = [left(edge.to), port(edge, layout)];
     const start = [left(edge.from) + EXCHANGE_WIDTH, layout.of(edge.from).y];
-    // The row of an exchange's own child is free of other boxes, so its edge turns early.
-    const isOwn = layout.of(edge.to).parent === edge.from;
-    const turned = (isOwn ? left(edge.from) + step : x) - KEY_WIDTH;
+    // A box's row is free to the right of its parent, so an edge joins the row there.
+    const parent = layout.of(edge.to).parent ?? edge.from;
+    const turned = Math.max(left(edge.from), left(parent)) + step - KEY_WIDTH;
     const d = x > start[0] ? forward(start, turned, [x, y]) : backward(start, [x, y]);
     return edgeShape(edge, d, [x, y], layout.traffic(edge) / busiest);
   });

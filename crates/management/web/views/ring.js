@@ -40,7 +40,7 @@ export class RingView extends View {
         ? [number(moves.length), `of ${now.length} would change`]
         : [number(now.length), "shards"],
     };
-    const legend = `Outside the leader, within the other replicas. A dot marks ${whatIf ? "today's leader" : "a move"}.`;
+    const legend = `The wide band is the leader, the thin ones are its followers. A dot marks ${whatIf ? "today's leader" : "a move"}.`;
     return [
       heading("Ring", "Every durable queue lives in a shard, whose leader serves it."),
       h(
