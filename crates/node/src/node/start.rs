@@ -21,7 +21,6 @@ use crate::sessions::replies::Recipients;
 use crate::shards::leaders::Leaders;
 use crate::shards::owners::{CurrentOwners, LANES};
 use crate::shards::replicas::Keeper;
-use base64::Engine;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
