@@ -132,8 +132,8 @@ def test_imports(cluster):
     record = recorded(cluster, action="definitions.import", outcome="ok")
     assert (record["user"], record["via"], record["detail"]) == ("guest", "http", "1 bindings, 3 queues, 1 users")
     with pytest.raises(ApiError):
-        api.post("definitions", body={"queues": queues, "bindings": [{**binding, "source": "none"}]})
-    assert "no exchange 'none'" in recorded(cluster, action="definitions.import", outcome="refused")["reason"]
+        api.post("definitions", body={"queues": [*queues, {"name": "stray", "vhost": "none"}]})
+    assert "vhost 'none'" in recorded(cluster, action="definitions.import", outcome="refused")["reason"]
     assert "imported-secret" not in (cluster.nodes[0].folder / "audit").read_text()
 
 

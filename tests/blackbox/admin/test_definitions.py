@@ -196,12 +196,12 @@ def test_who_may_not(cluster, segment):
 
 def test_the_command_line_tells_what_it_would_do_and_what_has_no_effect(cluster, tmp_path):
     file = tmp_path / "d.json"
-    file.write_text(json.dumps({"vhosts": [{"name": "cli"}], "queues": [{"name": "q", "vhost": "cli", "durable": True, "arguments": {"x-max-length": 5, "x-max-priority": 3}}]}))
+    file.write_text(json.dumps({"vhosts": [{"name": "cli"}], "queues": [{"name": "q", "vhost": "cli", "durable": True, "arguments": {"x-queue-mode": "lazy", "x-queue-version": 2}}]}))
     try:
         planned = cluster.run("definitions", "import", str(file), "--dry-run").stdout
-        assert "new 1 vhosts, 1 queues; what was there before is as it was" in planned and "queue 'q' in vhost 'cli': x-max-length, x-max-priority" in planned
+        assert "new 1 vhosts, 1 queues; what was there before is as it was" in planned and "queue 'q' in vhost 'cli': x-queue-mode, x-queue-version" in planned
         done = cluster.run("definitions", "import", str(file))
-        assert "new 1 vhosts, 1 queues" in done.stderr and "x-max-length, x-max-priority" in done.stderr and not done.stdout
+        assert "new 1 vhosts, 1 queues" in done.stderr and "x-queue-mode, x-queue-version" in done.stderr and not done.stdout
         again = cluster.run("definitions", "import", str(file), "--dry-run", "--output", "json")
         assert json.loads(again.stdout)["creates"]["queues"] == 0
         assert not cluster.run("definitions", "import", str(file), "--quiet").stderr
