@@ -16,7 +16,12 @@ from targets import Api, eventually
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnCluster]:
     with own_cluster(tmp_path_factory.mktemp("page")) as cluster:
-        eventually(lambda: all(cluster.api(1).get("ring")["owners"]), 60, "all shards are led")
+
+        def has_settled() -> bool:
+            ring = cluster.api(1).get("ring")
+            return not ring["moves"] and all(shard["leader"] and len(shard["replicas"] or []) == 3 for shard in ring["placements"])
+
+        eventually(has_settled, 60, "all shards have their replicas and leaders")
         yield cluster
 
 

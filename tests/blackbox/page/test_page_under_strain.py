@@ -55,6 +55,15 @@ def test_a_node_dies_meanwhile_as_the_ring_foretold(cluster, api, new_tab):
 def test_the_first_view_of_100_000_queues_takes_less_than_a_second(api, tab):
     for first in range(0, 100_000, 10_000):
         api.post("definitions", "/", body={"queues": [{"name": f"q-{n:06}", "durable": True} for n in range(first, first + 10_000)]})
+    tab.go("queues")
+    tab.press("Next page")
+    expect(tab.rows().first).to_contain_text("q-000050")
+    tab.shoot("queues-100000")
+    api.post("exchanges", "/", "amq.default", "publish", body={"routing_key": "q-077777", "properties": {}, "payload": "", "payload_encoding": "string"})
+    tab.press("Ready")
+    expect(tab.rows().first).to_contain_text("q-077777")
+    tab.fill(tab.main, Find_queues="099999")
+    expect(tab.rows().get_by_role("link")).to_have_text(["q-099999"])
 
     def seconds():
         tab.page.reload()
@@ -67,11 +76,3 @@ def test_the_first_view_of_100_000_queues_takes_less_than_a_second(api, tab):
         tab.go(view)
         # Other work on the machine only ever adds time, so the best try is the page's own.
         eventually(lambda: seconds() < 1, 60, f"#/{view} is drawn within a second")
-    tab.press("Next page")
-    expect(tab.rows().first).to_contain_text("q-000050")
-    tab.shoot("queues-100000")
-    api.post("exchanges", "/", "amq.default", "publish", body={"routing_key": "q-077777", "properties": {}, "payload": "", "payload_encoding": "string"})
-    tab.press("Ready")
-    expect(tab.rows().first).to_contain_text("q-077777")
-    tab.fill(tab.main, Find_queues="099999")
-    expect(tab.rows().get_by_role("link")).to_have_text(["q-099999"])
