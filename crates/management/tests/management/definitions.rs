@@ -144,7 +144,15 @@ async fn queues_are_as_if_declared_over_amqp() {
     let mut queue = api.get("queues/%2F/a%2Fb%25").await;
     let consumers = queue.as_object_mut().unwrap().remove("consumer_details");
     assert_eq!(consumers, Some(json!([])));
+    let rules = queue.as_object_mut().unwrap().remove("rules").unwrap();
+    assert_eq!(
+        rules[1],
+        json!({"key": "max-length", "value": 10, "source": "argument"})
+    );
     let expected = json!({
+        "memory": queue["memory"].as_u64().unwrap(), "paused": false, "oldest_message_age_ms": 0, "consumer_utilisation": 0.0, "consumer_capacity": 0.0,
+        "message_bytes_ready": 0, "message_bytes_unacknowledged": 0, "message_bytes_persistent": 0, "messages_delayed": 0, "messages_dead_lettering": 0, "messages_parked": 0,
+        "messages_details": {"rate": 0.0}, "messages_ready_details": {"rate": 0.0}, "messages_unacknowledged_details": {"rate": 0.0},
         "name": "a/b%", "vhost": "/", "type": "classic", "durable": true, "auto_delete": false, "exclusive": false, "arguments": arguments, "node": "node1",
         "state": "running", "messages_ready": 0, "messages_unacknowledged": 0, "messages": 0, "message_bytes": 0, "consumers": 0,
         "leader": "node1", "members": ["node1"], "online": ["node1"]
