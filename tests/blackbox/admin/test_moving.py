@@ -98,7 +98,9 @@ def test_an_export_is_in_after_one_import_and_after_two(rabbit, warren, how, tmp
         for path in COMPARED:
             assert listed(api, path) == listed(rabbit.api, path, without), path
         shop = api.get("vhosts", "shop")
-        assert (shop["description"], shop["tags"]) == ("Der Laden", ["production", "eu"])
+        # Over HTTP, RabbitMQ 3.10 exports only the names of virtual hosts.
+        if how == "ctl" or rabbit.api.get("overview")["rabbitmq_version"] != "3.10.8":
+            assert (shop["description"], shop["tags"]) == ("Der Laden", ["production", "eu"])
         assert api.get("global-parameters", "owner")["value"] == OBJECTS["global-parameters/owner"]["value"]
         assert [api.get("queues", "shop", name)["policy"] for name in ("orders", "grüße")] == ["retries", "all"]
         warren[1].connect("alice", "alice-secret", "shop")
