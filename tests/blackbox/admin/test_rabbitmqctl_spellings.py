@@ -77,7 +77,7 @@ def test_the_cluster_is_given_another_name(cluster, shop):
 
 
 def test_columns_that_are_not_there_are_refused(cluster, shop):
-    for command, said in ((("list_queues", "slave_pids"), "quorum_status"), (("list_queues", "memory"), "message_bytes"), (("list_queues", "nmae"), "'name'"),
+    for command, said in ((("list_queues", "slave_pids"), "quorum_status"), (("list_queues", "memory", "message_bytes_ready"), None), (("list_queues", "nmae"), "'name'"),
                           (("list_consumers", "queue"), None), (("list_bindings", "source_nam"), "'source_name'"), (("list_channels", "conection"), "'connection'"),
                           (("list_vhosts", "nam"), "'name'"), (("list_queues", "--columns", "nmae"), "'name'"), (("list_queues", "--sort", "nmae"), "'name'"),
                           (("list_exchanges", "policy"), None), (("list_queues", "name,messages"), None)):
