@@ -114,7 +114,11 @@ enum Action {
         shards: u16,
     },
     /// Runs the seeds that once failed.
-    Pinned,
+    Pinned {
+        /// Begins no further seed after so many minutes of real time, and says how many were left out.
+        #[arg(long, value_name = "MINUTES")]
+        limit: Option<u16>,
+    },
     /// Runs seeds that are drawn from a commit's id, some of each kind; fails if any does.
     Fresh {
         /// The commit.
@@ -248,14 +252,7 @@ fn act(action: Action) -> anyhow::Result<bool> {
         Action::Mutants { .. } => {
             bail!("this simulator is built without planted bugs: cargo xtask simulate mutants")
         }
-        Action::Pinned => {
-            let source = Source {
-                seeds: Box::new(pinned().map(|(seed, _)| seed)),
-                minutes: None,
-                limit: None,
-            };
-            Ok(many(source, None)?.0)
-        }
+        Action::Pinned { limit } => run_pinned(limit),
         Action::List => {
             list();
             Ok(true)
@@ -442,6 +439,20 @@ fn replay(
         );
     }
     Ok(report.violation.is_none())
+}
+
+fn run_pinned(limit_minutes: Option<u16>) -> anyhow::Result<bool> {
+    let source = Source {
+        seeds: Box::new(pinned().map(|(seed, _)| seed)),
+        minutes: None,
+        limit: limit_minutes.map(|minutes| Duration::from_secs(60 * u64::from(minutes))),
+    };
+    let (held, run) = many(source, None)?;
+    let left_out = pinned().count() as u64 - run;
+    if left_out > 0 {
+        println!("{left_out} pinned seeds were LEFT OUT for want of time");
+    }
+    Ok(held)
 }
 
 /// Pinned seeds, with what was wrong.

@@ -2,8 +2,9 @@
 //!
 //! The tests start their own cluster through this very program, so what they need from the build is built here first.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 use anyhow::Result;
 
@@ -22,7 +23,7 @@ const RABBITMQ: [&str; 2] = ["3.10.8", "4.2.5"];
 pub fn run(repository: &Repository, arguments: &[String]) -> Result<()> {
     packages::ensure(&needs())?;
     repository.build()?;
-    let lapin = repository.build_tested("warren-client-lapin")?;
+    let lapin = lapin(repository)?;
     let python = python::environment(repository)?;
     let unpacked = repository.target().join("packages");
     packages::unpack(&UNPACKED, &unpacked)?;
@@ -33,13 +34,24 @@ pub fn run(repository: &Repository, arguments: &[String]) -> Result<()> {
         let mut pytest = pytest(repository, &python, "tests/blackbox");
         pytest
             .env("WARREN_PACKAGES", &unpacked)
-            .env("WARREN_CLIENT_LAPIN", &lapin);
+            .env("WARREN_CLIENT_LAPIN", lapin);
         pytest
     };
     if arguments.is_empty() {
         return all(repository, pytest);
     }
     run::visibly(pytest().args(arguments))
+}
+
+/// The Rust client. Cargo is asked for it only once: later it would wait for the unit tests, which
+/// are compiled in the same folder meanwhile.
+pub fn lapin(repository: &Repository) -> Result<&'static Path> {
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    if let Some(built) = BUILT.get() {
+        return Ok(built);
+    }
+    let built = repository.build_tested("warren-client-lapin")?;
+    Ok(BUILT.get_or_init(|| built))
 }
 
 /// pytest on these tests, which are told where the release binaries are.

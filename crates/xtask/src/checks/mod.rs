@@ -35,7 +35,7 @@ pub struct Arguments {
     /// Run the steps after one that failed, too.
     #[arg(long)]
     keep_going: bool,
-    /// Minutes that all steps may take together. Only `fresh` heeds it, which could go on forever: it takes what the others leave, down to nothing.
+    /// Minutes that all steps may take together. Only the simulator heeds it: it takes what the others leave, and gives up fresh seeds first.
     #[arg(long, value_name = "MINUTES")]
     limit: Option<u16>,
     #[command(flatten)]
@@ -61,6 +61,8 @@ enum Step {
     Clippy,
     /// Unit and property tests of the crates that do no I/O.
     Pure,
+    /// Compiles the unit tests.
+    Compile,
     /// Unit and property tests.
     Unit,
     /// Examples in the documentation.
@@ -90,12 +92,12 @@ const QUICK: [Step; 6] = [
     Step::Clippy,
     Step::Pure,
 ];
-/// What comes next, where all is run.
-const NEXT: [Step; 3] = [Step::Unit, Step::Doc, Step::Released];
 /// Tests of real processes, which wait most of the time.
-const WAITING: [Step; 4] = [Step::Blackbox, Step::Cluster, Step::Crash, Step::CrashFinds];
-/// The simulator runs beside them, on the processor time that they leave.
-const SIMULATOR: [Step; 2] = [Step::Simulate, Step::Fresh];
+const WAITING: [Step; 3] = [Step::Blackbox, Step::Cluster, Step::Crash];
+/// These run beside them, on the processor time that they leave.
+const BESIDE: [Step; 3] = [Step::Compile, Step::Simulate, Step::Fresh];
+/// These need what is compiled meanwhile.
+const LAST: [Step; 3] = [Step::Unit, Step::Doc, Step::CrashFinds];
 
 impl Step {
     fn run(self, repository: &Repository, arguments: &Arguments, limit: Limit) -> Result<()> {
@@ -114,10 +116,11 @@ impl Step {
                 fuzz_targets(repository)
             }
             Self::Pure => cargo(&[&["test"], &*rules::pure_packages()].concat()),
+            Self::Compile => repository.test(&["--lib", "--bins", "--tests", "--no-run"]),
             Self::Unit => repository.test(&["--lib", "--bins", "--tests"]),
             Self::Doc => repository.test(&["--doc"]),
             Self::Released => released::check(repository),
-            Self::Simulate => simulations::fixed(repository),
+            Self::Simulate => simulations::fixed(repository, limit),
             Self::Cluster => cluster::check(repository),
             Self::Blackbox => blackbox::run(repository, &arguments.pytest),
             Self::Crash => crash::run(repository, &arguments.crash),
@@ -197,16 +200,16 @@ struct Checks<'a> {
 }
 
 impl Checks<'_> {
-    /// All steps, the simulator beside those that wait.
+    /// All steps, those that compute beside those that wait.
     fn all(&mut self) -> Result<()> {
         self.steps(&QUICK)?;
-        self.steps(&NEXT)?;
+        self.steps(&[Step::Released])?;
         if self.is_over() {
             return Ok(());
         }
-        self.repository.build_tested("warren-simulations")?;
-        let simulator = self.beside(&SIMULATOR)?;
-        let result = self.steps(&WAITING);
+        blackbox::lapin(self.repository)?;
+        let simulator = self.beside(&BESIDE)?;
+        let result = self.steps(&[WAITING, LAST].concat());
         let begin = simulator.began();
         let simulated = simulator.finish();
         self.note("simulator", begin.elapsed(), simulated);
@@ -279,7 +282,7 @@ mod tests {
 
     #[test]
     fn without_names_every_step_is_run_once() {
-        let all = [&QUICK[..], &NEXT, &WAITING, &SIMULATOR].concat();
+        let all = [&QUICK[..], &[Step::Released], &WAITING, &BESIDE, &LAST].concat();
         for step in Step::value_variants() {
             let times = all.iter().filter(|other| *other == step).count();
             assert_eq!(times, usize::from(*step != Step::Quick), "{step:?}");

@@ -55,6 +55,7 @@ fn install(repository: &Repository, python: &Path, requirements: &Path) -> Resul
         "install",
         "--quiet",
         "--disable-pip-version-check",
+        "--no-compile",
         "--requirement",
     ])
     .arg(requirements);

@@ -18,13 +18,16 @@ const BUGS_MINUTES: &str = "2";
 /// So many must be left for planted bugs to be looked for at all: the simulator is built with them first.
 const BUGS_NEED_MINUTES: u64 = 6;
 
-/// Seeds that are run always beside those that once failed: short ones, of which this many take less than a minute.
-const FIRST_SEEDS: [&str; 4] = ["--first", "6000000", "--seeds", "100"];
+/// Seeds that are run always beside those that once failed: short ones.
+const FIRST_SEEDS: [&str; 5] = ["run", "--first", "6000000", "--seeds", "100"];
 
-/// Seeds that once failed, and the first short ones.
-pub fn fixed(repository: &Repository) -> Result<()> {
-    simulate(repository, &["pinned"])?;
-    simulate(repository, &[&["run"], &FIRST_SEEDS[..]].concat())
+/// The first short seeds, and those that once failed, as far as the limit allows.
+pub fn fixed(repository: &Repository, limit: Limit) -> Result<()> {
+    for words in [&FIRST_SEEDS[..], &["pinned"]] {
+        let minutes = limit.minutes_left(u16::MAX.into()).max(1).to_string();
+        simulate(repository, &[words, &["--limit", &minutes]].concat())?;
+    }
+    Ok(())
 }
 
 /// Fresh seeds, and planted bugs, as far as the limit allows. They are samples of what never ends: on a slow machine they are fewer, and the output says so.
