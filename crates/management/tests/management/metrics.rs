@@ -6,6 +6,9 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_node::Settings;
+use warren_protocol::ConfirmSelect;
+
+const HEARTBEAT: [u8; 8] = [8, 0, 0, 0, 0, 0, 0, 0xce];
 
 /// Samples by name and labels; each name must have been introduced, once.
 fn samples(text: &str) -> BTreeMap<String, f64> {
@@ -46,7 +49,9 @@ async fn a_node_tells_its_numbers_to_everybody() {
     assert_eq!(api.put("queues/%2F/q", json!({"durable": true})).await, 201);
     for key in ["q", "q", "nowhere"] {
         // This counts as a connection, and the publish as none.
-        drop(Amqp::open(&api.node).await);
+        let mut passing = Amqp::open(&api.node).await;
+        passing.write(&HEARTBEAT.repeat(25)).await;
+        passing.call(ConfirmSelect { no_wait: false }, "confirm.select-ok").await;
         let publish = json!({"properties": {}, "routing_key": key, "payload": "x", "payload_encoding": "string"});
         let (status, ..) = api.post("exchanges/%2F/amq.default/publish", publish).await;
         assert_eq!(status, 200);

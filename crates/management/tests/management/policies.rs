@@ -128,9 +128,9 @@ async fn a_policy_is_made_shown_applied_and_taken_away() {
 async fn operators_bound_what_queues_get() {
     let api = ready().await;
     assert_eq!(api.put("queues/%2F/q", json!({"durable": true})).await, 201);
-    let policy = json!({"pattern": ".*", "apply-to": "queues", "definition": {"max-length": 10, "expires": 9}, "priority": 1});
+    let policy = json!({"pattern": ".*", "apply-to": "queues", "definition": {"max-length": 10, "expires": 900_000}, "priority": 1});
     assert_eq!(api.put("policies/%2F/p", policy).await, 201);
-    let bound = json!({"pattern": "q", "definition": {"max-length": 100, "expires": 5}});
+    let bound = json!({"pattern": "q", "definition": {"max-length": 100, "expires": 500_000}});
     assert_eq!(api.put("operator-policies/%2F/o", bound).await, 201);
     for queue in [
         api.get("queues/%2F/q").await,
@@ -145,7 +145,7 @@ async fn operators_bound_what_queues_get() {
             (
                 &json!("p"),
                 &json!("o"),
-                &json!({"expires": 5, "max-length": 10})
+                &json!({"expires": 500_000, "max-length": 10})
             )
         );
     }
