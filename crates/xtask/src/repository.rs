@@ -92,9 +92,15 @@ impl Repository {
     pub fn build_at(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
         let mut cargo = self.cargo(&SHIPPED);
         cargo.args(["--bin", program]).current_dir(checkout);
-        // It has to work, not to be fast; what it depends on is shared with the release binaries.
-        for setting in ["opt-level=1", "package.'*'.opt-level=3"] {
-            cargo.args(["--config", &format!("profile.release.{setting}")]);
+        // It has to work, not to be fast. Each of its packages needs another level than ours, or cargo
+        // takes the one for the other. They are named because a setting for "*" reaches build scripts
+        // and macros, too, so that most dependencies would be compiled anew.
+        for package in packages_of(checkout)? {
+            let level = u8::from(package != "warren-management");
+            cargo.args([
+                "--config",
+                &format!("profile.release.package.{package}.opt-level={level}"),
+            ]);
         }
         cargo.arg("--target-dir").arg(self.target());
         // As here, or cargo would compile RocksDB again.
@@ -134,8 +140,36 @@ impl Repository {
     }
 }
 
+/// The names of a checkout's own packages: those in its lock file that have no source.
+fn packages_of(checkout: &Path) -> Result<Vec<String>> {
+    let path = checkout.join("Cargo.lock");
+    let lock = std::fs::read_to_string(&path)
+        .with_context(|| format!("cannot read {}", path.display()))?;
+    let packages = lock.split("[[package]]\nname = \"").skip(1);
+    let own = packages.filter(|package| !package.contains("\nsource = "));
+    Ok(own
+        .filter_map(|package| Some(package.split_once('"')?.0.to_owned()))
+        .collect())
+}
+
 fn is_root(path: &Path) -> bool {
     path.join("Cargo.lock").is_file()
         && path.join("cluster-config").is_dir()
         && path.join("crates/xtask").is_dir()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkouts_own_packages_are_told_from_its_dependencies() -> Result<()> {
+        let packages = packages_of(&Repository::find()?.root)?;
+        let is_own = |name: &str| packages.iter().any(|own| own == name);
+        assert_eq!(
+            ["warren-protocol", "xtask", "tokio"].map(is_own),
+            [true, true, false]
+        );
+        Ok(())
+    }
 }

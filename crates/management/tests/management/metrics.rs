@@ -51,7 +51,9 @@ async fn a_node_tells_its_numbers_to_everybody() {
         // This counts as a connection, and the publish as none.
         let mut passing = Amqp::open(&api.node).await;
         passing.write(&HEARTBEAT.repeat(25)).await;
-        passing.call(ConfirmSelect { no_wait: false }, "confirm.select-ok").await;
+        passing
+            .call(ConfirmSelect { no_wait: false }, "confirm.select-ok")
+            .await;
         let publish = json!({"properties": {}, "routing_key": key, "payload": "x", "payload_encoding": "string"});
         let (status, ..) = api.post("exchanges/%2F/amq.default/publish", publish).await;
         assert_eq!(status, 200);
