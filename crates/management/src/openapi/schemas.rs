@@ -124,10 +124,12 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
                 ),
             ]
         }
-        ("get", _) if matches!(operation.answer, Answer::One(_)) => vec![text(
-            "columns",
-            "Fields to answer, divided by commas; a.b is b within a",
-        )],
+        ("get", _) if matches!(operation.answer, Answer::One(name) if may_lack_fields(name)) => {
+            vec![text(
+                "columns",
+                "Fields to answer, divided by commas; a.b is b within a",
+            )]
+        }
         _ => Vec::new(),
     }
 }
@@ -510,4 +512,11 @@ fn sent() -> Map<String, Value> {
         .into_iter()
         .map(|(name, schema)| (name.to_owned(), schema))
         .collect()
+}
+
+/// Whether an answer still fits its schema when `columns` has left fields out.
+fn may_lack_fields(schema: &str) -> bool {
+    answered()
+        .get(schema)
+        .is_some_and(|schema| schema.get("required").is_none())
 }
