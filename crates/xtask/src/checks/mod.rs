@@ -202,7 +202,9 @@ struct Checks<'a> {
 impl Checks<'_> {
     /// All steps, those that compute beside those that wait.
     fn all(&mut self) -> Result<()> {
-        self.steps(&QUICK)?;
+        // `unit` has the pure crates' tests, too; by themselves they are compiled with other features.
+        let [lints @ .., _pure] = QUICK;
+        self.steps(&lints)?;
         self.steps(&[Step::Released])?;
         if self.is_over() {
             return Ok(());
