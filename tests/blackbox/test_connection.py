@@ -435,14 +435,21 @@ def silent_with_thirty(cluster, vhost):
 @pytest.mark.slow
 @pytest.mark.waiting("two minutes of silence")
 @pytest.mark.timeout(400)
-def test_a22_minutes_of_silence_and_a_large_upload(tmp_path):
-    """What takes long, side by side: silence for minutes without heartbeats, the end of one with, and 50 MB of which single frames take many intervals."""
-    with own_cluster(tmp_path / "cluster", limits={"message_bytes_max": 64 << 20}) as cluster:
-        cases = [silent_for_minutes, silent_with_thirty, fifty_megabytes]
+def test_a22_minutes_of_silence(tmp_path):
+    """What takes long, side by side: silence for minutes without heartbeats, and the end of one with."""
+    with own_cluster(tmp_path / "cluster") as cluster:
+        cases = [silent_for_minutes, silent_with_thirty]
         with ThreadPoolExecutor(len(cases)) as pool:
             futures = {case.__name__: pool.submit(case, cluster, "/") for case in cases}
         failures = {name: future.exception() for name, future in futures.items() if future.exception()}
         assert not failures, failures
+
+
+@pytest.mark.alone("nodes that are short of processor time elect other leaders while they copy 50 MB")
+def test_a22_a_large_upload(tmp_path):
+    with own_cluster(tmp_path / "cluster", limits={"message_bytes_max": 64 << 20}) as cluster:
+        fifty_megabytes(cluster, "/")
+        assert cluster.api(1).get("queues", "/", "large")["messages"] == 0
 
 
 def test_a22_heartbeats_during_the_handshake(nodes):

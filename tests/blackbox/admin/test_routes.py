@@ -186,7 +186,11 @@ def test_routes_that_stand_for_something_else_here(cluster, eventually):
     for method, path, status in (("DELETE", "reset", 204), ("DELETE", "reset/node2", 204), ("DELETE", "reset/none", 404), ("PUT", "feature-flags/x/enable", 400),
                                  ("GET", "healthchecks/node/none", 404), ("DELETE", "queues/quorum/replicas/on/none/shrink", 404)):
         assert node.ask(method, path).status == status, path
-    eventually(lambda: node.get("queues/detailed").json == node.get("queues").json, "both say the same, once leaderships are back at node3")
+
+    def ageless(path):
+        return [queue | {"oldest_message_age_ms": "oldest_message_age_ms" in queue} for queue in node.get(path).json]
+
+    eventually(lambda: ageless("queues/detailed") == ageless("queues"), "both say the same, once leaderships are back at node3")
     assert node.get("version").json == node.get("overview").json["rabbitmq_version"]
     assert node.get("nodes/node2/memory/relative").json["memory"]["total"] == 100
 
