@@ -218,15 +218,16 @@ def test_bodies_that_are_never_finished_raise_the_alarm(tmp_path):
         whole, frame = 4 << 20, 131064
         with contextlib.suppress(OSError):
             for number in range(1, 41):
-                channel = connection.channel()
+                # It is answered once all before it is read, unless that has raised the alarm.
+                connection.send(number, "channel.open")
+                connection.pump_for(20, until=lambda: connection.inbox[0] or connection.inbox[number])
+                if connection.inbox[0]:
+                    break
+                assert connection.wait(number, "channel.open-ok").channel == number
                 header = wire.method_frame(number, "basic.publish", routing_key="q") + wire.frame(2, number, wire.content_header(whole))
                 connection.send_raw(header)
                 for _ in range(whole // frame - 1):
                     connection.send_raw(wire.frame(3, number, b"z" * frame))
-                assert channel.number == number
-                connection.pump_for(0.02)
-                if connection.inbox[0]:
-                    break
         assert connection.wait(0, "connection.blocked", timeout=10).reason
         assert number < 20, "it was let on for too long"
         with Connection(cluster.amqp(1)) as other:
