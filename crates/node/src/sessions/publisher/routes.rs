@@ -52,6 +52,16 @@ pub(super) struct Known<'a> {
 }
 
 impl Remembered {
+    /// Empty parts are kept from `memcmp`: with AVX-512 it loads from their dangling pointers under a
+    /// mask, which is so slow that it takes a fifth of a node's time.
+    #[inline]
+    fn is(&self, sought: Sought<'_>) -> bool {
+        let same = |a: &[u8], b: &[u8]| a.len() == b.len() && (a.is_empty() || a == b);
+        same(&self.key, sought.key)
+            && same(&self.exchange, sought.exchange)
+            && same(&self.copies, sought.copies)
+    }
+
     fn sought(&self) -> Sought<'_> {
         Sought {
             exchange: &self.exchange,
@@ -88,13 +98,13 @@ impl RouteCache {
             return None;
         }
         if let Some(last) = self.routes.get(self.last)
-            && last.sought() == sought
+            && last.is(sought)
         {
             return Some(self.routes[self.last].known());
         }
         let hash = self.hasher.hash_one(sought);
         let routes = &self.routes;
-        let same = |&i: &u32| routes[i as usize].sought() == sought;
+        let same = |&i: &u32| routes[i as usize].is(sought);
         self.last = *self.index.find(hash, same)? as usize;
         Some(self.routes[self.last].known())
     }
