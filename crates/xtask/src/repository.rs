@@ -79,6 +79,14 @@ impl Repository {
         command
             .args(arguments)
             .envs(toolchain::environment(&self.root));
+        // `cargo run` has set these for xtask, and ring's build watches them: it would be compiled
+        // again, with all that depends on it, after each cargo command that is typed by hand.
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+                command.env_remove(&name);
+            }
+        }
         command
     }
 
