@@ -22,8 +22,8 @@ use warren_model::{Incarnation, NodeId, ShardId};
 use warren_storage::{Scan, Storage, StorageError};
 use warren_storage_rocksdb::{RocksStorage, Settings};
 use warren_transport::{
-    Frame, Handler, Hello, Lane, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
-    Transport,
+    Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
+    TrafficClass, Transport,
 };
 
 const SHARD: ShardId = ShardId(0);
@@ -46,12 +46,12 @@ impl Handler for Forward {
         self.0.on_link_down(peer.node);
     }
 
-    fn message(&self, from: NodeId, lane: Lane, frame: Frame) {
-        self.0.on_message(from, lane, frame);
+    fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
+        self.0.on_message(from, class, frame);
     }
 
-    fn request(&self, from: NodeId, lane: Lane, frame: Frame, reply: ReplyTo) {
-        self.0.on_request(from, lane, frame, reply);
+    fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
+        self.0.on_request(from, class, frame, reply);
     }
 }
 

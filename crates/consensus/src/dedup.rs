@@ -19,9 +19,9 @@ use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{Incarnation, NodeId, Outcome};
 
-use crate::entry::{Malformed, Settled, VERSION, versioned};
+use crate::entry::{Decision, Malformed, VERSION, versioned};
 
-/// How many numbers a proposer may have open: sent, and not yet settled by it.
+/// How many numbers a proposer may have open: sent, and not yet answered.
 pub(crate) const WINDOW: u64 = 4096;
 const PROPOSER: u8 = b'p';
 const ANSWERS: u8 = b'a';
@@ -30,7 +30,7 @@ const ANSWERS: u8 = b'a';
 struct ProposerRecord {
     incarnation: Incarnation,
     next: u64,
-    settled_below: u64,
+    answered_below: u64,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -52,7 +52,7 @@ pub(crate) enum Verdict {
     /// Apply it.
     Fresh,
     /// Answer this; nothing is to be applied.
-    Settled(Settled),
+    Decided(Decision),
 }
 
 /// A change of what is stored: a key, and its value or none.
@@ -72,7 +72,7 @@ impl Dedup {
         node: NodeId,
         incarnation: Incarnation,
         sequence: u64,
-        settled_below: u64,
+        answered_below: u64,
         changes: &mut Vec<KeyChange>,
     ) -> Verdict {
         if sequence == 0 {
@@ -82,34 +82,34 @@ impl Dedup {
             record: ProposerRecord {
                 incarnation,
                 next: 1,
-                settled_below: 1,
+                answered_below: 1,
             },
             runs: VecDeque::new(),
         });
         if incarnation < proposer.record.incarnation {
-            return Verdict::Settled(Settled::Late);
+            return Verdict::Decided(Decision::Late);
         }
         if incarnation > proposer.record.incarnation {
             proposer.forget_below(u64::MAX, node, changes);
             proposer.record = ProposerRecord {
                 incarnation,
                 next: 1,
-                settled_below: 1,
+                answered_below: 1,
             };
         }
-        if settled_below > proposer.record.settled_below {
-            proposer.record.settled_below = settled_below;
-            proposer.record.next = proposer.record.next.max(settled_below);
-            proposer.forget_below(settled_below, node, changes);
+        if answered_below > proposer.record.answered_below {
+            proposer.record.answered_below = answered_below;
+            proposer.record.next = proposer.record.next.max(answered_below);
+            proposer.forget_below(answered_below, node, changes);
         }
-        if sequence < proposer.record.settled_below {
-            return Verdict::Settled(Settled::Late);
+        if sequence < proposer.record.answered_below {
+            return Verdict::Decided(Decision::Late);
         }
         if sequence < proposer.record.next {
-            return Verdict::Settled(proposer.answer(sequence));
+            return Verdict::Decided(proposer.answer(sequence));
         }
-        if sequence > proposer.record.next || sequence >= proposer.record.settled_below + WINDOW {
-            return Verdict::Settled(Settled::Early);
+        if sequence > proposer.record.next || sequence >= proposer.record.answered_below + WINDOW {
+            return Verdict::Decided(Decision::Early);
         }
         proposer.record.next += 1;
         Verdict::Fresh
@@ -166,7 +166,7 @@ impl Dedup {
             record: ProposerRecord {
                 incarnation: Incarnation(0),
                 next: 1,
-                settled_below: 1,
+                answered_below: 1,
             },
             runs: VecDeque::new(),
         });
@@ -196,20 +196,20 @@ impl Dedup {
 }
 
 impl Proposer {
-    fn answer(&self, sequence: u64) -> Settled {
+    fn answer(&self, sequence: u64) -> Decision {
         let at = self.runs.partition_point(|(first, _)| *first <= sequence);
         let found = at
             .checked_sub(1)
             .and_then(|at| self.runs.get(at))
             .and_then(|(first, run)| {
                 let position = usize::try_from(sequence - first).ok()?;
-                Some(Settled::Done {
+                Some(Decision::Done {
                     index: run.index,
                     outcome: run.outcomes.get(position)?.clone(),
                 })
             });
         // A number that was skipped because its proposer had given it up has no answer.
-        found.unwrap_or(Settled::Late)
+        found.unwrap_or(Decision::Late)
     }
 
     fn forget_below(&mut self, sequence: u64, node: NodeId, changes: &mut Vec<KeyChange>) {
@@ -249,18 +249,18 @@ mod tests {
 
     const NODE: NodeId = NodeId(5);
 
-    fn judge(dedup: &mut Dedup, incarnation: u64, sequence: u64, settled_below: u64) -> Verdict {
+    fn judge(dedup: &mut Dedup, incarnation: u64, sequence: u64, answered_below: u64) -> Verdict {
         dedup.judge(
             NODE,
             Incarnation(incarnation),
             sequence,
-            settled_below,
+            answered_below,
             &mut Vec::new(),
         )
     }
 
     fn done(index: u64) -> Verdict {
-        Verdict::Settled(Settled::Done {
+        Verdict::Decided(Decision::Done {
             index,
             outcome: Outcome::Done,
         })
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(judge(&mut dedup, 1, 1, 1), done(10));
         assert_eq!(
             judge(&mut dedup, 1, 2, 1),
-            Verdict::Settled(Settled::Done {
+            Verdict::Decided(Decision::Done {
                 index: 10,
                 outcome: Outcome::Retry
             })
@@ -297,15 +297,21 @@ mod tests {
     #[test]
     fn order_is_kept_and_given_up_numbers_are_skipped() {
         let mut dedup = Dedup::default();
-        assert_eq!(judge(&mut dedup, 1, 2, 1), Verdict::Settled(Settled::Early));
+        assert_eq!(
+            judge(&mut dedup, 1, 2, 1),
+            Verdict::Decided(Decision::Early)
+        );
         assert_eq!(judge(&mut dedup, 1, 2, 2), Verdict::Fresh);
         dedup
             .record(NODE, 4, vec![(2, Outcome::Done)], &mut Vec::new())
             .unwrap();
-        assert_eq!(judge(&mut dedup, 1, 1, 1), Verdict::Settled(Settled::Late));
+        assert_eq!(judge(&mut dedup, 1, 1, 1), Verdict::Decided(Decision::Late));
         // One entry may hold numbers with a gap between them, where the proposer gave up meanwhile.
         assert_eq!(judge(&mut dedup, 1, 3, 2), Verdict::Fresh);
-        assert_eq!(judge(&mut dedup, 1, 6, 3), Verdict::Settled(Settled::Early));
+        assert_eq!(
+            judge(&mut dedup, 1, 6, 3),
+            Verdict::Decided(Decision::Early)
+        );
         assert_eq!(judge(&mut dedup, 1, 6, 6), Verdict::Fresh);
         dedup
             .record(
@@ -318,7 +324,7 @@ mod tests {
         assert_eq!(judge(&mut dedup, 1, 6, 6), done(5));
         assert_eq!(
             judge(&mut dedup, 1, 7 + WINDOW, 7),
-            Verdict::Settled(Settled::Early)
+            Verdict::Decided(Decision::Early)
         );
     }
 
@@ -357,7 +363,7 @@ mod tests {
             Verdict::Fresh
         );
         assert_eq!(changes, vec![(answers_key(NODE, 1), None)]);
-        assert_eq!(judge(&mut dedup, 1, 2, 1), Verdict::Settled(Settled::Late));
+        assert_eq!(judge(&mut dedup, 1, 2, 1), Verdict::Decided(Decision::Late));
     }
 
     #[test]
@@ -366,10 +372,10 @@ mod tests {
         let mut stored = BTreeMap::new();
         for round in 0..50u64 {
             let mut changes = Vec::new();
-            let settled_below = if round > 10 { round * 2 - 10 } else { 1 };
+            let answered_below = if round > 10 { round * 2 - 10 } else { 1 };
             for sequence in [round * 2 + 1, round * 2 + 2] {
                 assert_eq!(
-                    dedup.judge(NODE, Incarnation(1), sequence, settled_below, &mut changes),
+                    dedup.judge(NODE, Incarnation(1), sequence, answered_below, &mut changes),
                     Verdict::Fresh
                 );
             }

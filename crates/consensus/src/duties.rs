@@ -56,7 +56,7 @@ impl Core {
             match answer.await {
                 Ok(Ok(proposed)) => self.wait_applied(proposed.index).await,
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "the new cluster's contents are not confirmed")
+                    tracing::warn!(%error, "the new cluster's contents are not committed")
                 }
                 Err(_) => return,
             }
@@ -136,7 +136,7 @@ impl Core {
             node: self.me(),
             incarnation: self.config.incarnation,
             sequence: 0,
-            settled_below: 0,
+            answered_below: 0,
             command,
         };
         let (landed, landing) = tokio::sync::oneshot::channel();
@@ -146,7 +146,7 @@ impl Core {
             Box::new(move |landing| drop(landed.send(landing))),
         );
         if tokio::time::timeout(DEADLINE, landing).await.is_err() {
-            tracing::warn!("the leader's own change is not confirmed yet");
+            tracing::warn!("the leader's own change is not committed yet");
         }
     }
 

@@ -63,20 +63,20 @@ pub(crate) struct Proposal {
     pub(crate) incarnation: Incarnation,
     /// Counted from 1 within the incarnation, in the order of proposing; 0 for one that is never proposed again.
     pub(crate) sequence: u64,
-    /// All below this are settled or given up: none of them will be asked about again.
-    pub(crate) settled_below: u64,
+    /// All below this are answered or given up: none of them will be asked about again.
+    pub(crate) answered_below: u64,
     pub(crate) command: Command,
 }
 
 /// What applying an entry answers: one for each of its proposals, none for other entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Applied {
-    pub(crate) results: Vec<Settled>,
+    pub(crate) results: Vec<Decision>,
 }
 
 /// What became of a proposal.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Settled {
+pub(crate) enum Decision {
     /// It was applied, now or earlier.
     Done {
         /// The log index at which it was applied.
@@ -369,7 +369,7 @@ mod tests {
             node: NodeId(7),
             incarnation: Incarnation(2),
             sequence,
-            settled_below: 3,
+            answered_below: 3,
             command,
         };
         Batch {

@@ -75,8 +75,8 @@ impl Following {
         tells
     }
 
-    /// openraft has confirmed to a leader that its log is on disk here up to `last`.
-    pub(crate) fn confirmed(&self, leader: LeaderId, last: Option<LogId>) {
+    /// openraft has acknowledged to a leader that its log is on disk here up to `last`.
+    pub(crate) fn acknowledged(&self, leader: LeaderId, last: Option<LogId>) {
         self.state.send_if_modified(|state| {
             // It may have voted for another meanwhile. If it has not voted, it has followed this one
             // since before this process.
@@ -187,20 +187,20 @@ mod tests {
         assert!(tells(&following, 1, None));
         assert!(!tells(&following, 2, None), "another one");
         assert!(!tells(&following, 1, at(3)), "not known to be here");
-        following.confirmed(leader(1), at(3));
+        following.acknowledged(leader(1), at(3));
         assert!(tells(&following, 1, at(3)));
         assert!(!tells(&following, 1, at(4)));
         follow(&following, 2).await;
         assert!(!tells(&following, 1, None));
         assert!(!tells(&following, 2, at(3)), "its log may be another");
-        following.confirmed(leader(1), at(9));
+        following.acknowledged(leader(1), at(9));
         assert!(!tells(&following, 1, None), "that came late");
     }
 
     #[tokio::test(start_paused = true)]
     async fn whom_it_followed_before_its_start_it_follows() {
         let following = Following::new(LEASE);
-        following.confirmed(leader(1), at(3));
+        following.acknowledged(leader(1), at(3));
         assert!(tells(&following, 1, at(3)));
     }
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::entry::{Batch, Proposal, Settled};
+use crate::entry::{Batch, Decision, Proposal};
 use crate::ledger::Ledger;
 use crate::raft::{LeaderId, Payload, Then, WriteResult};
 
@@ -22,7 +22,7 @@ const ENTRIES_MAX: usize = 3;
 const PROPOSALS_MAX: usize = 8192;
 
 /// Gives the answer to a batch, or says that this node does not lead.
-pub(crate) type Respond = Box<dyn FnOnce(Option<Vec<Settled>>) + Send>;
+pub(crate) type Respond = Box<dyn FnOnce(Option<Vec<Decision>>) + Send>;
 
 /// A batch of one proposing node.
 struct Job {
@@ -31,9 +31,9 @@ struct Job {
 }
 
 /// An entry's answers, on hold.
-pub(crate) struct Held(Vec<(Respond, Vec<Settled>)>);
+pub(crate) struct Deferred(Vec<(Respond, Vec<Decision>)>);
 
-impl Held {
+impl Deferred {
     /// The entry is applied wherever it must be.
     pub(crate) fn release(self) {
         for (respond, results) in self.0 {
@@ -49,7 +49,7 @@ impl Held {
     }
 }
 
-impl std::fmt::Debug for Held {
+impl std::fmt::Debug for Deferred {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} answers", self.0.len())
     }
@@ -58,13 +58,13 @@ impl std::fmt::Debug for Held {
 /// The ledger with what waits for its leases to run out.
 #[derive(Debug)]
 pub(crate) struct SharedLedger {
-    ledger: Mutex<Ledger<Held>>,
+    ledger: Mutex<Ledger<Deferred>>,
     /// Woken when the next expiry may have moved.
     wake: Notify,
 }
 
 impl SharedLedger {
-    pub(crate) fn new(ledger: Ledger<Held>) -> Self {
+    pub(crate) fn new(ledger: Ledger<Deferred>) -> Self {
         Self {
             ledger: Mutex::new(ledger),
             wake: Notify::new(),
@@ -72,45 +72,48 @@ impl SharedLedger {
     }
 
     /// Uses the ledger, and releases the answers that `act` returns after unlocking it.
-    pub(crate) fn settle(&self, act: impl FnOnce(&mut Ledger<Held>) -> Vec<Held>) {
-        let settled = act(&mut self.ledger.lock());
-        for held in settled {
-            held.release();
+    pub(crate) fn answer_due(&self, act: impl FnOnce(&mut Ledger<Deferred>) -> Vec<Deferred>) {
+        let due = act(&mut self.ledger.lock());
+        for deferred in due {
+            deferred.release();
         }
     }
 
     /// Uses the ledger, and disowns the answers that `act` returns after unlocking it.
-    pub(crate) fn disown(&self, act: impl FnOnce(&mut Ledger<Held>) -> Vec<Held>) {
+    pub(crate) fn disown(&self, act: impl FnOnce(&mut Ledger<Deferred>) -> Vec<Deferred>) {
         let disowned = act(&mut self.ledger.lock());
-        for held in disowned {
-            held.disown();
+        for deferred in disowned {
+            deferred.disown();
         }
     }
 
     /// Uses the ledger.
-    pub(crate) fn with<R>(&self, act: impl FnOnce(&mut Ledger<Held>) -> R) -> R {
+    pub(crate) fn with<R>(&self, act: impl FnOnce(&mut Ledger<Deferred>) -> R) -> R {
         act(&mut self.ledger.lock())
     }
 
     /// Holds an entry's answers.
-    fn hold(&self, leader: LeaderId, index: u64, held: Held) {
-        let result = self.ledger.lock().wait(leader, index, held, Instant::now());
+    fn defer(&self, leader: LeaderId, index: u64, deferred: Deferred) {
+        let result = self
+            .ledger
+            .lock()
+            .wait(leader, index, deferred, Instant::now());
         match result {
-            Ok(settled) => {
+            Ok(due) => {
                 // Something may be left waiting for a silent node.
                 self.wake.notify_one();
-                for held in settled {
-                    held.release();
+                for deferred in due {
+                    deferred.release();
                 }
             }
-            Err(held) => held.disown(),
+            Err(deferred) => deferred.disown(),
         }
     }
 
     /// Releases answers as leases run out. Never ends.
     pub(crate) async fn run(&self) {
         loop {
-            self.settle(|ledger| ledger.expire(Instant::now()));
+            self.answer_due(|ledger| ledger.expire(Instant::now()));
             let next = self.with(|ledger| ledger.next_expiry(Instant::now()));
             match next {
                 Some(at) => tokio::select! {
@@ -265,9 +268,9 @@ fn answer(
     };
     let index = response.log_id.index;
     let mut results = response.data.results.into_iter();
-    let held = responds
+    let deferred = responds
         .into_iter()
         .map(|(respond, count)| (respond, results.by_ref().take(count).collect()))
         .collect();
-    ledger.hold(leader, index, Held(held));
+    ledger.defer(leader, index, Deferred(deferred));
 }

@@ -10,7 +10,7 @@ use openraft::{Instant as _, ServerState};
 use openraft_rt_tokio::TokioInstant;
 use tokio::time::Instant;
 use warren_model::NodeId;
-use warren_transport::{Frame, Lane, RequestError};
+use warren_transport::{Frame, RequestError, TrafficClass};
 
 use crate::entry::Proposal;
 use crate::in_order;
@@ -109,7 +109,7 @@ impl Core {
     }
 
     /// Renews this node's lease. Never ends.
-    pub(crate) async fn keep_lease(self: Arc<Self>) {
+    pub(crate) async fn renew_lease(self: Arc<Self>) {
         let mut leaders = self.leader.subscribe();
         let period = self.config.lease / 5;
         loop {
@@ -214,7 +214,7 @@ impl Core {
         }
     }
 
-    /// Sends a request on the Control lane; none if no reply that can be read comes.
+    /// Sends a request on the Control class; none if no reply that can be read comes.
     pub(crate) async fn ask(
         &self,
         node: NodeId,
@@ -229,7 +229,7 @@ impl Core {
             .wire
             .request(
                 node,
-                Lane::Control,
+                TrafficClass::Control,
                 Frame {
                     head,
                     bulk: Bytes::new(),
@@ -276,7 +276,7 @@ impl Core {
         let deadline = self.config.lease * 2 + Duration::from_secs(1);
         let reply = self.wire.request(
             leader,
-            Lane::Control,
+            TrafficClass::Control,
             Frame {
                 head,
                 bulk: Bytes::new(),

@@ -29,11 +29,11 @@ use crate::wire::Grant;
 #[derive(Debug)]
 pub(crate) struct Ledger<W> {
     lease: Duration,
-    leading: Option<Leading<W>>,
+    leading: Option<Tenure<W>>,
 }
 
 #[derive(Debug)]
-struct Leading<W> {
+struct Tenure<W> {
     leader: LeaderId,
     since: Instant,
     /// The last index that was answered; none before an entry of this leadership was applied here.
@@ -80,7 +80,7 @@ impl Holder {
 pub(crate) enum NoGrant {
     /// This node does not lead, or not yet.
     NotLeading,
-    /// No majority has confirmed this leader of late.
+    /// No majority has backed this leader of late.
     NoQuorum,
     /// The node is not a member, or about to be removed.
     NotMember,
@@ -121,7 +121,7 @@ impl<W> Ledger<W> {
             barred: false,
         };
         let holders = members.into_iter().map(|node| (node, holder)).collect();
-        self.leading = Some(Leading {
+        self.leading = Some(Tenure {
             leader,
             since: now,
             answered: None,
@@ -181,7 +181,7 @@ impl<W> Ledger<W> {
         now: Instant,
     ) -> Result<Grant, NoGrant> {
         let (lease, margin) = (self.lease, self.margin());
-        let Some(Leading {
+        let Some(Tenure {
             answered: Some(answered),
             holders,
             ..
@@ -227,7 +227,7 @@ impl<W> Ledger<W> {
             return Vec::new();
         };
         holder.hear(state, now);
-        leading.settle(now)
+        leading.take_due(now)
     }
 
     /// A start of a node's process has given its lease up, for good.
@@ -245,7 +245,7 @@ impl<W> Ledger<W> {
         {
             holder.until = now;
         }
-        leading.settle(now)
+        leading.take_due(now)
     }
 
     /// Holds an answer back until `index` is applied wherever it must be. Returns what need not wait any more, or `what`
@@ -260,7 +260,7 @@ impl<W> Ledger<W> {
         match &mut self.leading {
             Some(leading) if leading.leader == leader => {
                 leading.waiting.entry(index).or_default().push(what);
-                Ok(leading.settle(now))
+                Ok(leading.take_due(now))
             }
             Some(_) | None => Err(what),
         }
@@ -270,7 +270,7 @@ impl<W> Ledger<W> {
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<W> {
         self.leading
             .as_mut()
-            .map(|leading| leading.settle(now))
+            .map(|leading| leading.take_due(now))
             .unwrap_or_default()
     }
 
@@ -333,8 +333,8 @@ impl<W> Ledger<W> {
     }
 }
 
-impl<W> Leading<W> {
-    fn settle(&mut self, now: Instant) -> Vec<W> {
+impl<W> Tenure<W> {
+    fn take_due(&mut self, now: Instant) -> Vec<W> {
         if self.waiting.is_empty() {
             return Vec::new();
         }
@@ -344,15 +344,15 @@ impl<W> Leading<W> {
             .filter(|holder| holder.until > now)
             .map(|holder| holder.applied)
             .min();
-        let mut settled = Vec::new();
+        let mut due = Vec::new();
         while let Some(first) = self.waiting.first_entry()
             && applied.is_none_or(|applied| *first.key() <= applied)
         {
             let (index, done) = first.remove_entry();
             self.answered = self.answered.max(Some(index));
-            settled.extend(done);
+            due.extend(done);
         }
-        settled
+        due
     }
 }
 

@@ -23,12 +23,12 @@
 
 mod bootstrap;
 mod config;
-mod continuity;
 mod dedup;
 mod duties;
 mod editions;
 mod entry;
 mod following;
+mod full_restart;
 mod in_order;
 mod leader;
 mod leadership;

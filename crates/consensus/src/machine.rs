@@ -1,6 +1,6 @@
 //! The state machine: the routing table in memory, mirrored in the node's state store.
 //!
-//! An applied entry's changes, which proposals it settled, and its log id become visible in the store by one atomic write, and
+//! An applied entry's changes, which proposals it decided, and its log id become visible in the store by one atomic write, and
 //! those of several entries by a common one: the mirror may lag a little and need not be synced, because the synced log
 //! replays what it lacks. A snapshot writes what is outstanding and syncs, and only what is behind a snapshot is purged from
 //! the log. So a restart is: sync, read the state back, and let the group replay the rest.
@@ -35,7 +35,7 @@ use crate::Hooks;
 use crate::config::OpenError;
 use crate::dedup::{Dedup, KeyChange, Verdict};
 use crate::entry::{
-    Applied, Batch, LogIdRecord, Malformed, MembershipRecord, Settled, VERSION, versioned,
+    Applied, Batch, Decision, LogIdRecord, Malformed, MembershipRecord, VERSION, versioned,
 };
 use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, Types};
 use crate::shared::SharedTable;
@@ -224,16 +224,16 @@ impl Machine {
                 proposal.node,
                 proposal.incarnation,
                 proposal.sequence,
-                proposal.settled_below,
+                proposal.answered_below,
                 changes,
             ) {
                 Verdict::Fresh => {
                     fresh.push((proposal.node, proposal.sequence, results.len()));
                     commands.push(proposal.command);
                     // Replaced by its outcome below.
-                    results.push(Settled::Late);
+                    results.push(Decision::Late);
                 }
-                Verdict::Settled(settled) => results.push(settled),
+                Verdict::Decided(decided) => results.push(decided),
             }
         }
         if planted!(BindingSkipped) && self.me.0.is_multiple_of(3) && index.is_multiple_of(7) {
@@ -258,7 +258,7 @@ impl Machine {
         let mut answers: std::collections::BTreeMap<NodeId, Vec<(u64, Outcome)>> =
             Default::default();
         for ((node, sequence, at), outcome) in fresh.into_iter().zip(outcomes) {
-            results[at] = Settled::Done {
+            results[at] = Decision::Done {
                 index,
                 outcome: outcome.clone(),
             };

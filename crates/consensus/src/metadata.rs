@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use warren_model::{Command, Incarnation, Level, NodeId};
 use warren_storage::StorageError;
-use warren_transport::{Frame, Hello, Lane, ReplyTo, Transport};
+use warren_transport::{Frame, Hello, ReplyTo, TrafficClass, Transport};
 
 use crate::Hooks;
 use crate::config::{Config, OpenError, ProposeError};
@@ -221,10 +221,10 @@ impl Metadata {
             if core.editions.takes_part().await {
                 core.raft.runtime_config().elect(true);
                 core.kick_all();
-                core.keep_lease().await;
+                core.renew_lease().await;
             }
         });
-        core.start(|core| async move { core.keep_editions().await });
+        core.start(|core| async move { core.exchange_editions().await });
         core.start(|core| async move { core.follow_leadership().await });
         core.start(|core| async move { core.ledger.run().await });
         core.start(|core| {
@@ -251,7 +251,7 @@ impl Metadata {
             }
         });
         core.start(|core| async move { core.bootstrap().await });
-        core.start(|core| async move { core.keep_present().await });
+        core.start(|core| async move { core.stay_present().await });
         core.start(|core| async move { core.do_duties().await });
     }
 
@@ -300,7 +300,7 @@ impl Metadata {
             let mut all = Vec::new();
             for answer in answers? {
                 let proposed = answer.await.unwrap_or(Err(ProposeError::Stopped))?;
-                core.machine.table().settle(proposed.index);
+                core.machine.table().applied_everywhere(proposed.index);
                 core.wait_applied(proposed.index).await;
                 all.push(proposed);
             }
@@ -330,7 +330,7 @@ impl Metadata {
     /// index that it had applied. At once while the node holds its lease.
     ///
     /// # Errors
-    /// When no leader that is confirmed by a majority can be asked within the deadline.
+    /// When no leader that is backed by a majority can be asked within the deadline.
     pub async fn barrier(&self, deadline: Duration) -> Result<u64, ProposeError> {
         let core = &self.core;
         let until = Instant::now() + deadline;
@@ -425,21 +425,21 @@ impl Metadata {
         self.core.link_down(peer);
     }
 
-    /// A one-way message on the Raft or Control lane.
-    pub fn on_message(&self, from: NodeId, lane: Lane, frame: Frame) {
-        self.core.message(from, lane, &frame);
+    /// A one-way message on the Raft or Control class.
+    pub fn on_message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
+        self.core.message(from, class, &frame);
     }
 
-    /// A request on the Raft or Control lane.
-    pub fn on_request(&self, from: NodeId, lane: Lane, frame: Frame, reply: ReplyTo) {
-        self.serve(from, lane, frame, Answer::Transport(reply));
+    /// A request on the Raft or Control class.
+    pub fn on_request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
+        self.serve(from, class, frame, Answer::Transport(reply));
     }
 
-    pub(crate) fn serve(&self, from: NodeId, lane: Lane, frame: Frame, answer: Answer) {
+    pub(crate) fn serve(&self, from: NodeId, class: TrafficClass, frame: Frame, answer: Answer) {
         match Request::decode(&frame.head, self.core.config.knows) {
             Ok(request) => self.core.request(from, request, frame.bulk, answer),
             Err(error) => {
-                tracing::warn!(%from, ?lane, %error, "a request cannot be read");
+                tracing::warn!(%from, ?class, %error, "a request cannot be read");
                 answer.send(&Reply::Failed(error.to_string()));
             }
         }
@@ -603,7 +603,7 @@ fn observer(
             })
             .encode()
             {
-                Ok(head) => wire.send(leader, Lane::Control, Frame::of_head(head)),
+                Ok(head) => wire.send(leader, TrafficClass::Control, Frame::of_head(head)),
                 Err(error) => tracing::error!(%error, "a report cannot be encoded"),
             }
         }

@@ -1,6 +1,6 @@
 //! openraft's network over the transport: replication with many appends under way, votes, hand-over, snapshots in parts.
 //!
-//! Which lanes they take is the group's [`Route`]. Appends of one leader to one node are sent in order and answered in
+//! Which classes they take is the group's [`Route`]. Appends of one leader to one node are sent in order and answered in
 //! order; a failed one ends the stream, and openraft starts the next from what the node is known to have.
 
 #![expect(
@@ -26,7 +26,7 @@ use openraft::storage::Snapshot;
 use openraft::type_config::alias::CommittedLeaderIdOf;
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use warren_model::NodeId;
-use warren_transport::{Frame, Lane, RequestError};
+use warren_transport::{Frame, RequestError, TrafficClass};
 
 use crate::entry::{Malformed, MembershipRecord};
 use crate::machine::SnapshotData;
@@ -36,7 +36,7 @@ use crate::wire::{
     sole_entry,
 };
 
-/// Bytes of a snapshot's part: small enough not to hold up what shares the lane.
+/// Bytes of a snapshot's part: small enough not to hold up what shares the class.
 const PART_BYTES: usize = 256 << 10;
 /// How long a vote may take: it is written down before it is given.
 const VOTE_DEADLINE: Duration = Duration::from_secs(5);
@@ -48,11 +48,11 @@ const INSTALL_DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) struct Route {
     pub(crate) group: Group,
     /// Heartbeats, votes, hand-over.
-    pub(crate) pulse: Lane,
+    pub(crate) heartbeats: TrafficClass,
     /// Appends.
-    pub(crate) appends: Lane,
+    pub(crate) appends: TrafficClass,
     /// Snapshots.
-    pub(crate) snapshots: Lane,
+    pub(crate) snapshots: TrafficClass,
     /// Appends under way to one node.
     pub(crate) appends_max: usize,
     /// Bytes of them, beside the last one.
@@ -68,9 +68,9 @@ impl Route {
     pub(crate) fn metadata(deadline: Duration) -> Self {
         Self {
             group: Group::Metadata,
-            pulse: Lane::Raft,
-            appends: Lane::Raft,
-            snapshots: Lane::Control,
+            heartbeats: TrafficClass::Raft,
+            appends: TrafficClass::Raft,
+            snapshots: TrafficClass::Control,
             appends_max: 64,
             append_bytes_max: usize::MAX,
             deadline,
@@ -137,7 +137,7 @@ impl From<Failure> for RPCError<Types> {
 impl Connection {
     fn ask(
         &self,
-        lane: Lane,
+        class: TrafficClass,
         request: &Request,
         (form, bulk): (BulkForm, Bytes),
         deadline: Duration,
@@ -145,7 +145,7 @@ impl Connection {
         let sent = self.network.route.group.head(request, form).map(|head| {
             self.network
                 .wire
-                .request(self.to, lane, Frame { head, bulk }, deadline)
+                .request(self.to, class, Frame { head, bulk }, deadline)
         });
         async move {
             match Reply::decode(&sent?.await?.head)? {
@@ -157,7 +157,12 @@ impl Connection {
 
     async fn ask_vote(&self, candidacy: Request) -> Result<VoteResponse<Types>, RPCError<Types>> {
         match self
-            .ask(self.network.route.pulse, &candidacy, NO_BULK, VOTE_DEADLINE)
+            .ask(
+                self.network.route.heartbeats,
+                &candidacy,
+                NO_BULK,
+                VOTE_DEADLINE,
+            )
             .await?
         {
             Reply::Vote {
@@ -182,10 +187,10 @@ impl Connection {
     ) -> impl Future<Output = Result<AppendEntriesResponse<Types>, RPCError<Types>>> + Send + use<>
     {
         let route = self.network.route;
-        let (lane, deadline) = match (rpc.entries.is_empty(), first) {
-            (true, true) => (route.pulse, route.deadline),
-            // Behind others on a lane of bulk it takes as long as they do.
-            (true, false) if route.pulse == route.appends => (route.appends, route.deadline),
+        let (class, deadline) = match (rpc.entries.is_empty(), first) {
+            (true, true) => (route.heartbeats, route.deadline),
+            // Behind others on a class of bulk it takes as long as they do.
+            (true, false) if route.heartbeats == route.appends => (route.appends, route.deadline),
             (true, false) | (false, true | false) => (route.appends, route.append_deadline),
         };
         let request = Request::Append {
@@ -199,7 +204,7 @@ impl Connection {
                 pack_entries(&rpc.entries).map(|bulk| (BulkForm::Packed, bulk))
             }
         };
-        let asked = bulk.map(|bulk| self.ask(lane, &request, bulk, deadline));
+        let asked = bulk.map(|bulk| self.ask(class, &request, bulk, deadline));
         async move {
             match asked.map_err(Failure::from)?.await? {
                 Reply::Appended => Ok(AppendEntriesResponse::Success),
@@ -346,7 +351,7 @@ impl RaftNetworkV2<Types> for Connection {
         };
         match self
             .ask(
-                self.network.route.pulse,
+                self.network.route.heartbeats,
                 &request,
                 NO_BULK,
                 self.network.route.deadline * 2,

@@ -25,7 +25,7 @@ const FLAP_MEMORY: Duration = Duration::from_secs(60);
 
 impl Core {
     /// Keeps this node up in the table and the transport informed. Ends when the node leaves.
-    pub(crate) async fn keep_present(self: Arc<Self>) {
+    pub(crate) async fn stay_present(self: Arc<Self>) {
         let mut known_peers = Vec::new();
         let mut known_cluster = None;
         let mut ups: VecDeque<Instant> = VecDeque::new();
@@ -69,14 +69,14 @@ impl Core {
     }
 
     /// Waits for the others' word on this node's data, and tells them of its editions from then on.
-    pub(crate) async fn keep_editions(&self) {
+    pub(crate) async fn exchange_editions(&self) {
         let keeps = |node| {
             let table = self.machine.table().read();
             table.cluster().is_none()
                 || table.node(node).is_some()
                 || self.links.lock().contains_key(&node)
         };
-        self.editions.keep(|| self.tell_editions(), keeps).await;
+        self.editions.exchange(|| self.tell_editions(), keeps).await;
     }
 
     pub(crate) fn tell_editions(&self) {

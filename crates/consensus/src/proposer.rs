@@ -19,7 +19,7 @@ use warren_model::{Command, Incarnation, NodeId, Outcome};
 
 use crate::config::ProposeError;
 use crate::dedup::WINDOW;
-use crate::entry::{Proposal, Settled};
+use crate::entry::{Decision, Proposal};
 
 /// Proposals in one batch at most: a batch becomes part of one entry, whose commands are numbered with 16 bits.
 const BATCH_MAX: usize = 512;
@@ -44,7 +44,7 @@ pub struct Proposed {
 pub(crate) type Answer = oneshot::Receiver<Result<Proposed, ProposeError>>;
 
 /// What became of each proposal of a batch, or why there is no answer.
-pub(crate) type Landing = Result<Vec<Settled>, Failed>;
+pub(crate) type Landing = Result<Vec<Decision>, Failed>;
 
 /// Why there is no answer to a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -280,13 +280,13 @@ impl Line {
     /// The next proposals to send, if any may be.
     fn next_batch(&mut self, node: NodeId, incarnation: Incarnation) -> Option<Vec<Proposal>> {
         self.trim();
-        let settled_below = self.open.front()?.sequence;
+        let answered_below = self.open.front()?.sequence;
         let from = self.open.partition_point(|open| open.sequence < self.sent);
         let batch: Vec<Proposal> = self
             .open
             .iter_mut()
             .skip(from)
-            .take_while(|open| open.sequence < settled_below + WINDOW)
+            .take_while(|open| open.sequence < answered_below + WINDOW)
             .filter(|open| open.answer.is_some())
             .take(BATCH_MAX)
             .map(|open| {
@@ -295,7 +295,7 @@ impl Line {
                     node,
                     incarnation,
                     sequence: open.sequence,
-                    settled_below,
+                    answered_below,
                     command: open.command.clone(),
                 }
             })
@@ -305,7 +305,7 @@ impl Line {
     }
 
     /// Gives the answers of a batch out; false if the line must be sent again from its first unanswered proposal.
-    fn settle(&mut self, sequences: &[u64], result: Landing) -> bool {
+    fn take_decisions(&mut self, sequences: &[u64], result: Landing) -> bool {
         let results = match result {
             Ok(results) if results.len() == sequences.len() => results,
             Err(Failed::NotSent) => {
@@ -319,17 +319,17 @@ impl Line {
             Ok(_) | Err(Failed::Unknown) => return false,
         };
         let mut complete = true;
-        for (sequence, settled) in sequences.iter().zip(results) {
+        for (sequence, decided) in sequences.iter().zip(results) {
             let Some(open) = self.find(*sequence) else {
                 continue;
             };
-            let answer = match settled {
-                Settled::Done { index, outcome } => Ok(Proposed { index, outcome }),
-                Settled::Early => {
+            let answer = match decided {
+                Decision::Done { index, outcome } => Ok(Proposed { index, outcome }),
+                Decision::Early => {
                     complete = false;
                     continue;
                 }
-                Settled::Late => Err(ProposeError::Refused {
+                Decision::Late => Err(ProposeError::Refused {
                     why: "a later start of this node proposes under its identity".into(),
                 }),
             };
@@ -374,14 +374,14 @@ impl Flight {
         let proposer = &self.proposer;
         let mut line = proposer.line.lock();
         line.flights -= 1;
-        let settled = line.settle(sequences, landing);
+        let decided = line.take_decisions(sequences, landing);
         let (waits, again) = (
             line.open
                 .back()
                 .is_some_and(|open| open.sequence >= line.sent),
-            !settled && self.round == line.round,
+            !decided && self.round == line.round,
         );
-        if settled {
+        if decided {
             line.pause = PAUSE_MIN;
         } else if again {
             let pause = line.pause;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use warren_model::{Incarnation, NodeId};
-use warren_transport::{Frame, Hello, Lane};
+use warren_transport::{Frame, Hello, TrafficClass};
 
 use crate::entry::{Malformed, Proposal};
 use crate::ledger::{NoGrant, NodeState};
@@ -55,13 +55,13 @@ impl Core {
         self.snapshots.lock().remove(&peer.node);
     }
 
-    pub(crate) fn message(&self, from: NodeId, lane: Lane, frame: &Frame) {
+    pub(crate) fn message(&self, from: NodeId, class: TrafficClass, frame: &Frame) {
         match Note::decode(&frame.head) {
             Ok(Note::Applied {
                 incarnation,
                 applied,
             }) => {
-                self.ledger.settle(|ledger| {
+                self.ledger.answer_due(|ledger| {
                     ledger.report(
                         from,
                         NodeState {
@@ -77,14 +77,16 @@ impl Core {
                     self.tell(from, &note);
                 }
             }
-            Err(error) => tracing::warn!(%from, ?lane, %error, "a message cannot be read"),
+            Err(error) => tracing::warn!(%from, ?class, %error, "a message cannot be read"),
         }
     }
 
     /// Sends a message that may be lost.
     pub(crate) fn tell(&self, node: NodeId, note: &Note) {
         match note.encode() {
-            Ok(head) => self.wire.send(node, Lane::Control, Frame::of_head(head)),
+            Ok(head) => self
+                .wire
+                .send(node, TrafficClass::Control, Frame::of_head(head)),
             Err(error) => tracing::error!(%error, "a message cannot be encoded"),
         }
     }
@@ -208,7 +210,7 @@ impl Core {
         let now = Instant::now();
         let mut granted = Err(NoGrant::NotLeading);
         let ack = self.quorum_ack();
-        self.ledger.settle(|ledger| {
+        self.ledger.answer_due(|ledger| {
             granted = ledger.renew(node, state, ack, is_member, now);
             ledger.expire(now)
         });
@@ -218,7 +220,7 @@ impl Core {
                 leader: self.leader_hint(),
             },
             Err(NoGrant::NoQuorum) => {
-                Reply::Refused("no majority has confirmed this leader of late".into())
+                Reply::Refused("no majority has backed this leader of late".into())
             }
             Err(NoGrant::NotMember) => Reply::NotMember,
         }
@@ -226,7 +228,7 @@ impl Core {
 
     fn release(&self, node: NodeId, incarnation: Incarnation) {
         self.ledger
-            .settle(|ledger| ledger.release(node, incarnation, Instant::now()));
+            .answer_due(|ledger| ledger.release(node, incarnation, Instant::now()));
     }
 
     /// While this node holds its lease as leader, nothing beyond what it has answered can have been answered by another.

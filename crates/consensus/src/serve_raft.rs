@@ -64,11 +64,11 @@ pub(crate) async fn append<M: RaftStateMachine<Types>>(
         biased;
         appended = raft.append_entries(request) => match appended {
             Ok(AppendEntriesResponse::Success) => {
-                following.confirmed(leader, last.or(previous));
+                following.acknowledged(leader, last.or(previous));
                 Reply::Appended
             }
             Ok(AppendEntriesResponse::PartialSuccess(last)) => {
-                following.confirmed(leader, last);
+                following.acknowledged(leader, last);
                 Reply::AppendedUpTo(last.map(Into::into))
             }
             Ok(AppendEntriesResponse::Conflict) => Reply::Conflict,

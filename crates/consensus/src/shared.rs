@@ -9,7 +9,7 @@ use warren_model::{Command, Outcome};
 use warren_routing::{Applied, Table};
 
 /// Changed records that are told apart; with more of them, all count as changed.
-const UNSETTLED_MAX: usize = 4096;
+const RECENT_MAX: usize = 4096;
 
 /// The routing table: written by the metadata group alone, read by everyone.
 ///
@@ -19,14 +19,14 @@ const UNSETTLED_MAX: usize = 4096;
 pub struct SharedTable {
     table: RwLock<Table>,
     version: AtomicU64,
-    unsettled: Mutex<Unsettled>,
+    recent: Mutex<RecentChanges>,
 }
 
 /// What changed here, and may not have changed yet on every node that routes.
 ///
 /// Only the answer to a proposal says that it has: the leader holds that back until all have applied its entry, and so all before it.
 #[derive(Debug, Default)]
-struct Unsettled {
+struct RecentChanges {
     /// All nodes that route have applied everything up to this entry.
     everywhere: u64,
     /// Any record may have changed up to this entry.
@@ -35,9 +35,9 @@ struct Unsettled {
     changes: VecDeque<(u64, u64)>,
 }
 
-impl Unsettled {
+impl RecentChanges {
     fn change(&mut self, index: u64, applied: &Applied) {
-        if self.changes.len() + applied.changes.len() > UNSETTLED_MAX {
+        if self.changes.len() + applied.changes.len() > RECENT_MAX {
             self.change_any(index);
             return;
         }
@@ -50,10 +50,10 @@ impl Unsettled {
         self.changes.clear();
     }
 
-    fn settle(&mut self, index: u64) {
+    fn applied_everywhere(&mut self, index: u64) {
         self.everywhere = self.everywhere.max(index);
-        let settled = |(index, _): &(u64, u64)| *index <= self.everywhere;
-        while self.changes.front().is_some_and(settled) {
+        let known = |(index, _): &(u64, u64)| *index <= self.everywhere;
+        while self.changes.front().is_some_and(known) {
             self.changes.pop_front();
         }
     }
@@ -73,12 +73,12 @@ fn hash(key: &[u8]) -> u64 {
 impl SharedTable {
     pub(crate) fn new(table: Table) -> Self {
         let version = AtomicU64::new(table.index());
-        let mut unsettled = Unsettled::default();
-        unsettled.change_any(table.index());
+        let mut recent = RecentChanges::default();
+        recent.change_any(table.index());
         Self {
             table: RwLock::new(table),
             version,
-            unsettled: Mutex::new(unsettled),
+            recent: Mutex::new(recent),
         }
     }
 
@@ -111,7 +111,7 @@ impl SharedTable {
         self.write(|table| {
             let outcomes = table.apply(index, commands, applied);
             // While nobody reads: whoever sees the change finds it here.
-            self.unsettled.lock().change(index, applied);
+            self.recent.lock().change(index, applied);
             outcomes
         })
     }
@@ -119,21 +119,21 @@ impl SharedTable {
     /// Puts another table in the place of this one.
     pub(crate) fn replace(&self, with: Table) {
         self.write(|table| {
-            self.unsettled.lock().change_any(with.index());
+            self.recent.lock().change_any(with.index());
             **table = with;
         });
     }
 
     /// Every node that routes has applied this entry: a proposal in it was answered.
-    pub(crate) fn settle(&self, index: u64) {
-        self.unsettled.lock().settle(index);
+    pub(crate) fn applied_everywhere(&self, index: u64) {
+        self.recent.lock().applied_everywhere(index);
     }
 
     /// Whether every node that routes has what this table says of a record, by its key. If not, a client that was told of it could publish at another node that
     /// does not know it yet. To be asked while the table is read.
     #[must_use]
-    pub fn is_settled(&self, record: &[u8]) -> bool {
-        !self.unsettled.lock().has(record)
+    pub fn is_known_everywhere(&self, record: &[u8]) -> bool {
+        !self.recent.lock().has(record)
     }
 }
 
@@ -160,42 +160,51 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_is_settled_by_an_answer_of_its_entry_or_a_later_one() {
+    fn what_changed_is_known_everywhere_by_an_answer_of_its_entry_or_a_later_one() {
         let (shared, record) = (SharedTable::new(Table::new()), |name| {
             exchange_record("/", name)
         });
         declare(&shared, 1, "a");
         declare(&shared, 2, "b");
-        assert!(!shared.is_settled(&record("a")) && !shared.is_settled(&record("b")));
-        assert!(shared.is_settled(&record("never declared")));
-        shared.settle(1);
-        assert!(shared.is_settled(&record("a")) && !shared.is_settled(&record("b")));
-        shared.settle(5);
+        assert!(
+            !shared.is_known_everywhere(&record("a")) && !shared.is_known_everywhere(&record("b"))
+        );
+        assert!(shared.is_known_everywhere(&record("never declared")));
+        shared.applied_everywhere(1);
+        assert!(
+            shared.is_known_everywhere(&record("a")) && !shared.is_known_everywhere(&record("b"))
+        );
+        shared.applied_everywhere(5);
         declare(&shared, 6, "c");
-        shared.settle(2);
-        assert!(shared.is_settled(&record("b")) && !shared.is_settled(&record("c")));
+        shared.applied_everywhere(2);
+        assert!(
+            shared.is_known_everywhere(&record("b")) && !shared.is_known_everywhere(&record("c"))
+        );
     }
 
     #[test]
     fn of_many_changes_and_of_another_table_all_counts_as_changed() {
         let (shared, record) = (SharedTable::new(Table::new()), exchange_record("/", "a"));
         declare(&shared, 1, "a");
-        shared.settle(1);
-        assert!(shared.is_settled(&record));
-        let last = UNSETTLED_MAX as u64 + 2;
+        shared.applied_everywhere(1);
+        assert!(shared.is_known_everywhere(&record));
+        let last = RECENT_MAX as u64 + 2;
         (2..=last).for_each(|index| declare(&shared, index, &format!("x{index}")));
-        assert!(!shared.is_settled(&record));
-        shared.settle(last);
-        assert!(shared.is_settled(&record));
+        assert!(!shared.is_known_everywhere(&record));
+        shared.applied_everywhere(last);
+        assert!(shared.is_known_everywhere(&record));
         let table = shared.read().clone();
         shared.replace(table);
-        assert!(shared.is_settled(&record), "no newer than what is settled");
+        assert!(
+            shared.is_known_everywhere(&record),
+            "no newer than what is known everywhere"
+        );
         let begun = SharedTable::new(shared.read().clone());
         assert!(
-            !begun.is_settled(&record),
+            !begun.is_known_everywhere(&record),
             "a node that has just started knows nothing"
         );
-        begun.settle(last);
-        assert!(begun.is_settled(&record));
+        begun.applied_everywhere(last);
+        assert!(begun.is_known_everywhere(&record));
     }
 }

@@ -13,23 +13,23 @@ use parking_lot::RwLock;
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{Incarnation, Level, NodeId, ShardId};
-use warren_transport::{Frame, Lane, PeerAddress, ReplyTo, RequestError, Transport};
+use warren_transport::{Frame, PeerAddress, ReplyTo, RequestError, TrafficClass, Transport};
 
 use crate::entry::{
-    LogIdRecord, Malformed, MembershipRecord, Proposal, Settled, VERSION, VoteRecord, decode_entry,
-    encode_entry, newest, of_level, versioned,
+    Decision, LogIdRecord, Malformed, MembershipRecord, Proposal, VERSION, VoteRecord,
+    decode_entry, encode_entry, newest, of_level, versioned,
 };
 use crate::raft::{Entry, EntryPayload};
 
 /// A transport, as far as this crate needs one.
 pub(crate) trait Wire: Send + Sync + 'static {
     /// Queues a one-way message; it may be lost.
-    fn send(&self, to: NodeId, lane: Lane, frame: Frame);
+    fn send(&self, to: NodeId, class: TrafficClass, frame: Frame);
     /// Sends a request and waits for its reply.
     fn request(
         &self,
         to: NodeId,
-        lane: Lane,
+        class: TrafficClass,
         frame: Frame,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>>;
@@ -54,9 +54,9 @@ impl WireSlot {
     }
 
     /// Queues a one-way message, if the part is running.
-    pub(crate) fn send(&self, to: NodeId, lane: Lane, frame: Frame) {
+    pub(crate) fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) {
         if let Some(wire) = self.get() {
-            wire.send(to, lane, frame);
+            wire.send(to, class, frame);
         }
     }
 
@@ -64,20 +64,20 @@ impl WireSlot {
     pub(crate) fn request(
         &self,
         to: NodeId,
-        lane: Lane,
+        class: TrafficClass,
         frame: Frame,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
         match self.get() {
-            Some(wire) => wire.request(to, lane, frame, deadline),
+            Some(wire) => wire.request(to, class, frame, deadline),
             None => Box::pin(std::future::ready(Err(RequestError::Unreachable))),
         }
     }
 }
 
 impl Wire for Transport {
-    fn send(&self, to: NodeId, lane: Lane, frame: Frame) {
-        if let Err(error) = Transport::send(self, to, lane, frame) {
+    fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) {
+        if let Err(error) = Transport::send(self, to, class, frame) {
             tracing::trace!(%to, %error, "message not sent");
         }
     }
@@ -85,12 +85,12 @@ impl Wire for Transport {
     fn request(
         &self,
         to: NodeId,
-        lane: Lane,
+        class: TrafficClass,
         frame: Frame,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
         let transport = self.clone();
-        Box::pin(async move { transport.request(to, lane, frame, deadline).await })
+        Box::pin(async move { transport.request(to, class, frame, deadline).await })
     }
 
     fn set_peers(&self, peers: Vec<PeerAddress>) {
@@ -276,7 +276,7 @@ pub(crate) enum Reply {
     /// The snapshot was judged; the vote tells whether it was installed.
     Snapshot { vote: VoteRecord },
     /// What became of each proposal.
-    Proposed { results: Vec<Settled> },
+    Proposed { results: Vec<Decision> },
     /// The answering node does not lead.
     NotLeader { leader: Option<LeaderHint> },
     /// The lease is renewed.

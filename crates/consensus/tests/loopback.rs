@@ -14,8 +14,8 @@ use warren_model::command::{DeclareQueue, Place};
 use warren_model::{Command, Incarnation, NodeId, Outcome, SessionId, ShardId};
 use warren_storage::memory::Disk;
 use warren_transport::{
-    Frame, Handler, Hello, Lane, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
-    Transport,
+    Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
+    TrafficClass, Transport,
 };
 
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -41,12 +41,12 @@ impl Handler for Forward {
         self.0.on_link_down(peer);
     }
 
-    fn message(&self, from: NodeId, lane: Lane, frame: Frame) {
-        self.0.on_message(from, lane, frame);
+    fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
+        self.0.on_message(from, class, frame);
     }
 
-    fn request(&self, from: NodeId, lane: Lane, frame: Frame, reply: ReplyTo) {
-        self.0.on_request(from, lane, frame, reply);
+    fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
+        self.0.on_request(from, class, frame, reply);
     }
 }
 

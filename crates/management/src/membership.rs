@@ -163,14 +163,14 @@ pub(crate) async fn settle_of(node: &Arc<Node>, concerned: impl Fn(NodeId) -> bo
     let until = Instant::now() + CHANGE_DEADLINE;
     while Instant::now() < until {
         let observed = node.processes(PEERS_DEADLINE).await;
-        let is_settled = {
+        let is_final = {
             let table = node.metadata().table().read();
             table
                 .nodes()
                 .filter(|member| concerned(member.id))
                 .all(|member| !member.up || observed.has_answered(member.id))
         };
-        if is_settled {
+        if is_final {
             return true;
         }
         tokio::time::sleep(LOOK_AFTER).await;

@@ -48,7 +48,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Leaves the place to others until a login is settled.
+    /// Leaves the place to others until a login is decided.
     pub(crate) async fn lend<T>(&self, login: impl Future<Output = T>) -> T {
         let Ok(_waits) = self.logins.try_acquire() else {
             return login.await;

@@ -52,4 +52,4 @@ pub use warren_placement::REPLICAS;
 pub use warren_queue::Counts;
 pub use warren_session::Limits;
 pub use warren_storage::StorageStats;
-pub use warren_transport::{LaneTraffic, Volume};
+pub use warren_transport::{ClassTraffic, Volume};

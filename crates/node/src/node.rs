@@ -100,13 +100,13 @@ pub struct Node {
     leaders: Leaders,
     /// Nodes that are linked now.
     linked: RwLock<BTreeSet<NodeId>>,
-    /// Wakes the keeper of the shards.
+    /// Wakes the placer of the shards.
     keeper_kick: Notify,
     /// Who wants to lead a shard that this node leads, and when it said so last.
     wants: Mutex<BTreeMap<ShardId, (NodeId, tokio::time::Instant)>>,
     /// Shards whose leaders have said that this node's replica is no member any more.
     released: Mutex<BTreeMap<ShardId, LastLog>>,
-    /// Replicas in the storage that are not open yet; none until the keeper has looked.
+    /// Replicas in the storage that are not open yet; none until the placer has looked.
     unopened: Mutex<Option<usize>>,
     owners: OnceLock<CurrentOwners>,
     roster: OnceLock<Roster>,
@@ -485,10 +485,10 @@ impl Node {
                     && !status.learners.contains(&node)
             })
             // A later leader may have made it a member again.
-            && self.shards().confirmed_within(shard, BACKED_WITHIN)
+            && self.shards().backed_within(shard, BACKED_WITHIN)
     }
 
-    /// Wakes the keeper of the shards.
+    /// Wakes the placer of the shards.
     pub(crate) fn keeper_kick(&self) -> &Notify {
         &self.keeper_kick
     }
@@ -505,7 +505,7 @@ impl Node {
         self.keeper_kick.notify_one();
     }
 
-    /// A shard's replica cannot go on: it takes part no more while this process runs. What it has confirmed and voted for stays, since the others count on it.
+    /// A shard's replica cannot go on: it takes part no more while this process runs. What it has acknowledged and voted for stays, since the others count on it.
     pub(crate) fn stop_shard(self: Arc<Self>, shard: ShardId) {
         let node = self.clone();
         self.work

@@ -64,7 +64,7 @@ impl From<rancor::Error> for Malformed {
 /// Where another byte would be the lane: a message to the node itself.
 const TO_NODE: u8 = u8::MAX;
 
-/// What comes from another node on the publish lane.
+/// What comes from another node in the traffic class publish.
 #[derive(Debug)]
 pub(crate) enum FromPeer {
     /// For a lane of this node.

@@ -1,7 +1,7 @@
 //! Publisher confirms of one channel: which publishes are still open, and which acks to send.
 //!
 //! Flow: each publish is pushed with the number of outcomes to wait for; outcomes settle it; [`Confirms::flush`] writes as few acks as tell it all:
-//! one `multiple` ack for each run of the settled front, single ones for what was settled ahead of it, a nack for each that failed.
+//! one `multiple` ack for each run of the decided front, single ones for what was decided ahead of it, a nack for each that failed.
 //! Invariants: `base` is the first publish that is not yet reported; a reported one ahead of the front stays in `open` until the front reaches it.
 //! A `multiple` ack never runs over a nack: clients that put answers into order before they pass them on would take the nacked one for acked.
 //! Numbers ("sequences") go on where the session's earlier channels stopped, so that a late outcome of a closed channel is never taken for one of
@@ -14,8 +14,8 @@ use warren_protocol::{BasicAck, BasicNack, Method};
 enum State {
     /// So many outcomes to come; the flag says that one has failed.
     Open(u32, bool),
-    /// Settled, not reported yet.
-    Settled(bool),
+    /// Decided, not reported yet.
+    Decided(bool),
     /// Reported ahead of the front.
     Reported(bool),
 }
@@ -26,7 +26,7 @@ pub(crate) struct Confirms {
     floor: u64,
     base: u64,
     open: VecDeque<State>,
-    /// Settled since the last flush, in order of settlement.
+    /// Decided since the last flush, in that order.
     fresh: Vec<u64>,
 }
 
@@ -53,12 +53,12 @@ impl Confirms {
         self.open.iter().filter(waits).count() as u64
     }
 
-    /// A publish with so many outcomes to come; none: it is settled.
+    /// A publish with so many outcomes to come; none: it is decided.
     #[inline]
     pub(crate) fn push(&mut self, outcomes: u32) {
         if outcomes == 0 {
             self.fresh.push(self.next());
-            self.open.push_back(State::Settled(true));
+            self.open.push_back(State::Decided(true));
         } else {
             self.open.push_back(State::Open(outcomes, false));
         }
@@ -67,12 +67,12 @@ impl Confirms {
     /// A publish that is refused from the start.
     pub(crate) fn push_failed(&mut self) {
         self.fresh.push(self.next());
-        self.open.push_back(State::Settled(false));
+        self.open.push_back(State::Decided(false));
     }
 
     /// One outcome of publish `sequence`.
     #[inline]
-    pub(crate) fn settle(&mut self, sequence: u64, ok: bool) {
+    pub(crate) fn decide(&mut self, sequence: u64, ok: bool) {
         let Some(state) = sequence
             .checked_sub(self.base)
             .and_then(|i| self.open.get_mut(i as usize))
@@ -84,7 +84,7 @@ impl Confirms {
             if left > 1 {
                 *state = State::Open(left - 1, failed);
             } else {
-                *state = State::Settled(!failed);
+                *state = State::Decided(!failed);
                 self.fresh.push(sequence);
             }
         }
@@ -101,7 +101,7 @@ impl Confirms {
         while let Some(state) = self.open.front().copied() {
             match state {
                 State::Open(..) => break,
-                State::Settled(true) => {
+                State::Decided(true) => {
                     confirmed += 1;
                     run = Run {
                         last: self.base - floor,
@@ -109,9 +109,9 @@ impl Confirms {
                     }
                 }
                 State::Reported(true) => {}
-                State::Settled(false) | State::Reported(false) => {
+                State::Decided(false) | State::Reported(false) => {
                     run.ack(channel, out);
-                    if state == State::Settled(false) {
+                    if state == State::Decided(false) {
                         answer(false, self.base - floor, false, channel, out);
                     }
                 }
@@ -122,7 +122,7 @@ impl Confirms {
         run.ack(channel, out);
         for sequence in fresh {
             if let Some(state) = self.state(sequence)
-                && let State::Settled(ok) = *state
+                && let State::Decided(ok) = *state
             {
                 *state = State::Reported(ok);
                 confirmed += u64::from(ok);
@@ -194,20 +194,20 @@ mod tests {
     }
 
     #[test]
-    fn the_settled_front_is_one_ack_and_what_is_ahead_is_acked_singly() {
+    fn the_decided_front_is_one_ack_and_what_is_ahead_is_acked_singly() {
         let mut c = Confirms::new(0);
         for outcomes in [1, 2, 1, 1, 0] {
             c.push(outcomes);
         }
-        c.settle(1, true);
-        c.settle(2, true);
-        c.settle(4, true);
+        c.decide(1, true);
+        c.decide(2, true);
+        c.decide(4, true);
         assert_eq!(
             flushed(&mut c),
             [(true, 1, false), (true, 5, false), (true, 4, false)]
         );
-        c.settle(2, true);
-        c.settle(3, true);
+        c.decide(2, true);
+        c.decide(3, true);
         assert_eq!(flushed(&mut c), [(true, 3, true)]);
         assert_eq!(flushed(&mut c), []);
         assert_eq!(c.next(), 6);
@@ -221,10 +221,10 @@ mod tests {
         }
         c.push_failed();
         for ok in [1, 2, 4, 5] {
-            c.settle(ok, true);
+            c.decide(ok, true);
         }
-        c.settle(3, false);
-        c.settle(7, false);
+        c.decide(3, false);
+        c.decide(7, false);
         assert_eq!(
             flushed(&mut c),
             [
@@ -235,10 +235,10 @@ mod tests {
                 (false, 7, false)
             ]
         );
-        c.settle(7, true);
+        c.decide(7, true);
         assert_eq!(flushed(&mut c), [], "an outcome too many changes nothing");
-        c.settle(8, true);
-        c.settle(6, true);
+        c.decide(8, true);
+        c.decide(6, true);
         assert_eq!(
             flushed(&mut c),
             [(true, 6, false), (true, 8, false)],
@@ -251,10 +251,10 @@ mod tests {
         let mut c = Confirms::new(40);
         assert_eq!(c.next(), 41);
         c.push(1);
-        c.settle(1, true);
-        c.settle(40, false);
+        c.decide(1, true);
+        c.decide(40, false);
         assert_eq!(flushed(&mut c), []);
-        c.settle(41, true);
+        c.decide(41, true);
         assert_eq!(flushed(&mut c), [(true, 1, false)]);
     }
 }

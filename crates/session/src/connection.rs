@@ -544,7 +544,7 @@ impl Session {
         if let Some(channel) = self.channels.get_mut(number)
             && let Some(confirms) = &mut channel.confirms
         {
-            confirms.settle(sequence, ok);
+            confirms.decide(sequence, ok);
             channel.confirm_soon(&mut self.core);
         }
     }

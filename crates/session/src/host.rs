@@ -184,9 +184,9 @@ pub trait Host {
     /// A queue of the session's virtual host: 404 if there is none, 405 if it belongs to another connection.
     fn find_queue(&self, name: &str) -> Result<QueueRef, Refusal>;
     /// Whether every node that routes knows of an exchange what this one knows, be it there or not.
-    fn is_exchange_settled(&self, exchange: &str) -> bool;
+    fn is_exchange_known_everywhere(&self, exchange: &str) -> bool;
     /// The same for a queue.
-    fn is_queue_settled(&self, queue: &str) -> bool;
+    fn is_queue_known_everywhere(&self, queue: &str) -> bool;
     /// queue.bind or exchange.bind beforehand.
     fn check_bind(&self, command: &Binding) -> Check;
     /// queue.unbind or exchange.unbind beforehand.

@@ -40,24 +40,24 @@ struct Arriving {
     properties: Vec<u8>,
     body: Vec<u8>,
     size: u64,
-    held: Held,
+    unfinished: Unfinished,
 }
 
 impl Arriving {
     fn count(&mut self) {
-        self.held.set(self.properties.len() + self.body.len());
+        self.unfinished.set(self.properties.len() + self.body.len());
     }
 }
 
 /// Bytes of an unfinished publish or of a transaction, which count among those of the whole session
 /// until this is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct Unfinished {
     of_session: Arc<AtomicU64>,
     bytes: u64,
 }
 
-impl Held {
+impl Unfinished {
     pub(crate) fn of(core: &Core) -> Self {
         Self {
             of_session: core.unfinished.clone(),
@@ -78,7 +78,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for Unfinished {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -245,7 +245,7 @@ impl Channel {
             properties: header.properties.to_vec(),
             body: Vec::with_capacity(header.body_size.min(64 * 1024) as usize),
             size: header.body_size,
-            held: Held::of(core),
+            unfinished: Unfinished::of(core),
         };
         arriving.count();
         content.arriving = Some(arriving);

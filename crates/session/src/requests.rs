@@ -5,7 +5,7 @@
 use crate::basic::short;
 use crate::channel::{Channel, State};
 use crate::connection::Core;
-use crate::publish::Held;
+use crate::publish::Unfinished;
 use crate::{Fault, Flow, Host, Reply, Request};
 use warren_model::command::DeclareQueue;
 use warren_model::{Command, Outcome, QueueRef, Refusal};
@@ -28,7 +28,7 @@ pub(crate) enum Waiting {
     /// queue.declare-ok of a queue that exists.
     Counts(String),
     /// The same, once all nodes know the queue.
-    Settled(String, QueueRef),
+    Barrier(String, QueueRef),
     /// queue.delete-ok. These consumers have lost their queue meanwhile, and are told after it.
     Deleted(Vec<u32>),
     Purged,
@@ -38,7 +38,7 @@ pub(crate) enum Waiting {
     Revoked(u32),
     /// tx.commit-ok. The publishes count as the session's memory until then.
     Committed {
-        _held: Held,
+        _unfinished: Unfinished,
     },
     Got(u32, bool),
 }
@@ -241,7 +241,7 @@ impl Channel {
                     Request::Count(QueueRef { id, place }),
                 ))));
             }
-            (Waiting::Settled(name, queue), Reply::Outcome(Outcome::Done)) => {
+            (Waiting::Barrier(name, queue), Reply::Outcome(Outcome::Done)) => {
                 let (waiting, request) = (Waiting::Counts(name), Request::Count(queue));
                 return Ok(Some(Box::new((waiting, request))));
             }

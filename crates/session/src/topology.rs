@@ -25,7 +25,7 @@ impl Channel {
             }
             host.find_exchange(&name)?;
             let ok = Method::ExchangeDeclareOk;
-            if host.is_exchange_settled(&name) {
+            if host.is_exchange_known_everywhere(&name) {
                 return self.answer(core, m.no_wait, ok);
             }
             return self.ask(
@@ -287,10 +287,10 @@ impl Channel {
             if m.no_wait {
                 return Ok(Flow::Done);
             }
-            let (waiting, request) = if host.is_queue_settled(&name) {
+            let (waiting, request) = if host.is_queue_known_everywhere(&name) {
                 (Waiting::Counts(name), Request::Count(queue))
             } else {
-                (Waiting::Settled(name, queue), settled_everywhere(core))
+                (Waiting::Barrier(name, queue), settled_everywhere(core))
             };
             return self.ask(core, Class::Alone, (50, 10), false, waiting, request, host);
         }
@@ -412,7 +412,7 @@ impl Channel {
             // What is not there counts as deleted.
             Err(refusal) if refusal.code == wire::NOT_FOUND => {
                 let ok = Method::QueueDeleteOk(wire::QueueDeleteOk { message_count: 0 });
-                if host.is_queue_settled(&name) {
+                if host.is_queue_known_everywhere(&name) {
                     return self.answer(core, m.no_wait, ok);
                 }
                 self.ask(

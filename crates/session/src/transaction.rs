@@ -10,7 +10,7 @@
 use crate::basic::unknown_tag;
 use crate::channel::Channel;
 use crate::connection::Core;
-use crate::publish::{Held, Whole, unavailable};
+use crate::publish::{Unfinished, Whole, unavailable};
 use crate::requests::{Class, Waiting};
 use crate::{Fault, Flow, Host, Publish, Published, Request};
 use std::sync::atomic::Ordering;
@@ -32,7 +32,7 @@ pub(crate) struct Transaction {
     returns: Vec<u8>,
     returned: u64,
     dropped: u64,
-    held: Held,
+    unfinished: Unfinished,
 }
 
 impl Transaction {
@@ -42,7 +42,7 @@ impl Transaction {
             returns: Vec::new(),
             returned: 0,
             dropped: 0,
-            held: Held::of(core),
+            unfinished: Unfinished::of(core),
         })
     }
 
@@ -62,10 +62,12 @@ impl Transaction {
         }
         let bytes = whole.len() + BYTES_A_PUBLISH;
         match host.stage(publish) {
-            Published::Routed(queues) => self.held.add(bytes + queues as usize * BYTES_A_QUEUE),
+            Published::Routed(queues) => {
+                self.unfinished.add(bytes + queues as usize * BYTES_A_QUEUE)
+            }
             Published::Unroutable if whole.mandatory => {
                 whole.give_back(publish.channel, core.frame_max, &mut self.returns);
-                self.held.add(bytes);
+                self.unfinished.add(bytes);
                 self.returned += 1;
             }
             Published::Unroutable => self.dropped += 1,
@@ -102,7 +104,9 @@ impl Channel {
             counts.return_unroutable += ended.returned;
             counts.drop_unroutable += ended.dropped;
         });
-        let waiting = Waiting::Committed { _held: ended.held };
+        let waiting = Waiting::Committed {
+            _unfinished: ended.unfinished,
+        };
         self.ask(
             core,
             Class::Alone,

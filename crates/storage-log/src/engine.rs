@@ -10,10 +10,10 @@ use warren_storage::{Damage, LogStore, Place, StorageError, StorageStats};
 
 use crate::Settings;
 use crate::disk::Disk;
-use crate::front::Front;
 use crate::mark::Mark;
 use crate::recover::recover;
 use crate::segments::Segments;
+use crate::visible::Visible;
 use crate::writer::Writer;
 
 /// The Raft logs of a node in one folder. Keep it as long as its logs are in use: dropping it closes it.
@@ -24,7 +24,7 @@ pub struct LogFiles {
 
 /// What callers and the writer thread share.
 pub(crate) struct Shared {
-    pub(crate) front: Mutex<Front>,
+    pub(crate) visible: Mutex<Visible>,
     /// Wakes the writer: work has come, or the end.
     pub(crate) work: Condvar,
     pub(crate) counters: Counters,
@@ -64,7 +64,7 @@ impl LogFiles {
         let index = std::mem::take(&mut recovered.index);
         let segments = Segments::new(settings.open_segments);
         let shared = Arc::new(Shared {
-            front: Mutex::new(Front::new(index, segments, settings.tail_cache_bytes)),
+            visible: Mutex::new(Visible::new(index, segments, settings.tail_cache_bytes)),
             work: Condvar::new(),
             counters: Counters::default(),
             disk,
@@ -133,8 +133,8 @@ impl LogFiles {
     /// The failure that has stopped the log, if one has.
     #[must_use]
     pub fn stopped(&self) -> Option<StorageError> {
-        let front = self.shared.front.lock();
-        front.stopped.clone()
+        let visible = self.shared.visible.lock();
+        visible.stopped.clone()
     }
 
     /// The first damage that a read has found, if there was some.
@@ -150,7 +150,7 @@ impl LogFiles {
         let Some(thread) = writer.take() else {
             return Ok(());
         };
-        self.shared.front.lock().closing = true;
+        self.shared.visible.lock().closing = true;
         self.shared.work.notify_all();
         thread.join().map_err(|_| StorageError::Corrupt {
             what: "the log writer panicked, see its message".to_owned(),
@@ -166,10 +166,10 @@ impl LogFiles {
 impl Shared {
     /// Remembers the first failure, which refuses all later writes.
     pub(crate) fn stop(&self, error: &StorageError) {
-        let mut front = self.front.lock();
-        if front.stopped.is_none() {
+        let mut visible = self.visible.lock();
+        if visible.stopped.is_none() {
             tracing::error!(%error, "the log takes no more writes");
-            front.stopped = Some(error.root().clone());
+            visible.stopped = Some(error.root().clone());
         }
     }
 }

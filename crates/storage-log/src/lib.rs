@@ -42,7 +42,6 @@
 mod disk;
 mod engine;
 mod frame;
-mod front;
 mod index;
 mod mark;
 mod outline;
@@ -52,6 +51,7 @@ mod settings;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod visible;
 mod writer;
 
 pub use engine::LogFiles;

@@ -82,8 +82,8 @@ impl Writer {
     /// A writer that goes on where the folder ends.
     pub(crate) fn new(shared: Arc<Shared>, mark: Mark, recovered: Recovered) -> Writer {
         if let Some(active) = &recovered.active {
-            let mut front = shared.front.lock();
-            front.segments.add(active.header.segment, &active.file);
+            let mut visible = shared.visible.lock();
+            visible.segments.add(active.header.segment, &active.file);
         }
         Writer {
             shared,
@@ -96,7 +96,7 @@ impl Writer {
         }
     }
 
-    /// Starts the thread. It ends once the front is closing and the queue is empty.
+    /// Starts the thread. It ends once the log is closing and the queue is empty.
     pub(crate) fn start(mut self) -> std::io::Result<JoinHandle<()>> {
         std::thread::Builder::new()
             .name("warren-log-writer".to_owned())
@@ -126,7 +126,7 @@ impl Writer {
         let bytes: usize = calls.iter().map(|call| call.change.bytes()).sum();
         if bytes > 0 {
             // A write may have failed since these calls were taken in.
-            if let Some(cause) = &self.shared.front.lock().stopped {
+            if let Some(cause) = &self.shared.visible.lock().stopped {
                 return Err(cause.stopping());
             }
             let (header, began) = self.write_frame(calls, bytes)?;
@@ -136,7 +136,7 @@ impl Writer {
                 self.reclaim();
             }
         }
-        self.shared.front.lock().tails.written(last);
+        self.shared.visible.lock().tails.written(last);
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl Writer {
         let table = self.builder.table();
         let body = active.outline.end + FRAME_HEADER_BYTES as u64 + u64::from(header.table_bytes);
         let applied = shared
-            .front
+            .visible
             .lock()
             .index
             .apply(table, active.header.segment, body);
@@ -261,18 +261,18 @@ impl Writer {
     /// Adds the bounds of all groups, all small records, and the entries that move here, so many bytes of these at most. Returns about how many bytes in all.
     fn add_beginning(&mut self, most: u64) -> Result<u64, StorageError> {
         let shared = self.shared.clone();
-        let mut front = shared.front.lock();
-        let bounds: Vec<(u64, LogBounds)> = front.index.groups().collect();
-        let records = front.index.records();
+        let mut visible = shared.visible.lock();
+        let bounds: Vec<(u64, LogBounds)> = visible.index.groups().collect();
+        let records = visible.index.records();
         let records: Vec<(u64, String, Location)> = records
             .map(|(group, name, location)| (group, name.to_owned(), location))
             .collect();
         let active = self.active.as_ref().map(|active| active.header.segment);
         // What is still being written into, until now, is too young.
-        let moving = front
+        let moving = visible
             .index
             .stragglers(most, most, |segment| Some(segment) != active);
-        let mut file = |segment| front.segments.get(&shared.disk, segment);
+        let mut file = |segment| visible.segments.get(&shared.disk, segment);
         let mut records_with_files = Vec::with_capacity(records.len());
         for (group, name, location) in records {
             records_with_files.push((group, name, location, file(location.segment)?));
@@ -281,7 +281,7 @@ impl Writer {
         for (group, index, location) in moving {
             moving_with_files.push((group, index, location, file(location.segment)?));
         }
-        drop(front);
+        drop(visible);
 
         let mut bytes = 0;
         for (group, bounds) in bounds {
@@ -319,10 +319,10 @@ impl Writer {
     /// The new segment's first frame is durable.
     fn seal_and_go_on_with(&mut self, begun: Active) {
         let shared = &self.shared;
-        let mut front = shared.front.lock();
-        front.segments.add(begun.header.segment, &begun.file);
-        front.index.add_segment(begun.header.segment);
-        drop(front);
+        let mut visible = shared.visible.lock();
+        visible.segments.add(begun.header.segment, &begun.file);
+        visible.index.add_segment(begun.header.segment);
+        drop(visible);
         if let Some(mut sealed) = self.active.replace(begun) {
             write_outline(shared, &mut sealed);
             // The rest of its room would stay unused.
@@ -336,16 +336,16 @@ impl Writer {
     fn reclaim(&mut self) {
         let active = self.active.as_ref().map(|active| active.header.segment);
         let shared = self.shared.clone();
-        let mut front = shared.front.lock();
-        let dead = front.index.dead();
+        let mut visible = shared.visible.lock();
+        let dead = visible.index.dead();
         let mut free = Vec::new();
         for segment in dead {
             if Some(segment) != active {
-                front.index.remove_segment(segment);
-                free.push((segment, front.segments.remove(segment)));
+                visible.index.remove_segment(segment);
+                free.push((segment, visible.segments.remove(segment)));
             }
         }
-        drop(front);
+        drop(visible);
         for (segment, read) in free {
             let disk = &shared.disk;
             let reuse = !read && self.spares.len() < shared.spare_segments;
@@ -381,23 +381,23 @@ fn write_outline(shared: &Shared, active: &mut Active) {
 
 /// Waits for calls; none: the log is closing and all is answered. To resume is a batch of its own.
 fn next_calls(shared: &Shared) -> Option<VecDeque<Call>> {
-    let mut front = shared.front.lock();
-    while front.queue.is_empty() {
-        if front.closing {
+    let mut visible = shared.visible.lock();
+    while visible.queue.is_empty() {
+        if visible.closing {
             return None;
         }
-        shared.work.wait(&mut front);
+        shared.work.wait(&mut visible);
     }
     let (mut bytes, mut count) = (0usize, 0usize);
-    for call in &front.queue {
+    for call in &visible.queue {
         bytes = bytes.saturating_add(call.change.bytes());
         if count > 0 && bytes > shared.batch_bytes {
             break;
         }
         count += 1;
     }
-    let rest = front.queue.split_off(count);
-    Some(std::mem::replace(&mut front.queue, rest))
+    let rest = visible.queue.split_off(count);
+    Some(std::mem::replace(&mut visible.queue, rest))
 }
 
 fn answer(call: Call, written: &Result<(), StorageError>) {

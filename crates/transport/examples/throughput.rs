@@ -1,6 +1,6 @@
 //! Measures one link on loopback: messages a second one way, and round trips.
 //!
-//! `cargo run --release -p warren-transport --example throughput [message bytes] [seconds]`; `LANE_WINDOW` overrides a lane's window in bytes.
+//! `cargo run --release -p warren-transport --example throughput [message bytes] [seconds]`; `STREAM_WINDOW` overrides a stream's window in bytes.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 use bytes::Bytes;
@@ -14,8 +14,8 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 use warren_transport::{
-    Config, Frame, Handler, Hello, Incarnation, Lane, LinkId, NodeId, PeerAddress, ReplyTo,
-    SERVER_NAME, Tls, TokioNetwork, Transport,
+    Config, Frame, Handler, Hello, Incarnation, LinkId, NodeId, PeerAddress, ReplyTo, SERVER_NAME,
+    Tls, TokioNetwork, TrafficClass, Transport,
 };
 
 #[derive(Default)]
@@ -37,11 +37,11 @@ impl Handler for Count {
         println!("{link} with {} is down", peer.name);
     }
 
-    fn message(&self, _: NodeId, _: Lane, _: Frame) {
+    fn message(&self, _: NodeId, _: TrafficClass, _: Frame) {
         self.messages.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn request(&self, _: NodeId, _: Lane, frame: Frame, reply: ReplyTo) {
+    fn request(&self, _: NodeId, _: TrafficClass, frame: Frame, reply: ReplyTo) {
         reply.send(frame);
     }
 }
@@ -65,7 +65,7 @@ async fn main() {
     });
     sleep(Duration::from_millis(500)).await;
     println!(
-        "round trips on Raft lane beside a full Publish lane: {}",
+        "round trips on Raft class beside a full Publish class: {}",
         round_trips(&a, &b, 500).await
     );
     flood.await.unwrap();
@@ -99,8 +99,8 @@ async fn link() -> (Transport, Transport, Arc<Count>) {
             level: warren_model::Level::NEWEST,
         };
         let mut config = Config::new("127.0.0.1:0".parse().unwrap(), hello, tls, peers);
-        if let Ok(window) = std::env::var("LANE_WINDOW") {
-            config.limits.lane_window_bytes = window.parse().unwrap();
+        if let Ok(window) = std::env::var("STREAM_WINDOW") {
+            config.limits.stream_window_bytes = window.parse().unwrap();
         }
         config
     };
@@ -137,14 +137,14 @@ async fn one_way(
     let before = received.messages.load(Ordering::Relaxed);
     let mut sent = 0;
     while began.elapsed() < Duration::from_secs(seconds) {
-        if a.queued_bytes(NodeId(2), Lane::Publish) > 8 << 20 {
+        if a.queued_bytes(NodeId(2), TrafficClass::Publish) > 8 << 20 {
             tokio::task::yield_now().await;
             continue;
         }
         for _ in 0..frames_at_once {
             a.send(
                 NodeId(2),
-                Lane::Publish,
+                TrafficClass::Publish,
                 Frame {
                     head: head.clone(),
                     bulk: body.clone(),
@@ -181,7 +181,7 @@ async fn round_trips(a: &Transport, b: &Transport, count: usize) -> String {
         let began = Instant::now();
         from.request(
             to,
-            Lane::Raft,
+            TrafficClass::Raft,
             Frame::of_head(&b"ping"[..]),
             Duration::from_secs(5),
         )

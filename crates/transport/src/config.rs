@@ -70,11 +70,11 @@ impl Config {
 pub struct Limits {
     /// Longest frame, head and bulk together with 17 bytes before them. Must be equal on all nodes.
     pub frame_bytes_max: usize,
-    /// When so much waits on one lane of one link, the peer is stuck and the link closed.
+    /// When so much waits on one stream of one link, the peer is stuck and the link closed.
     pub queued_bytes_max: usize,
-    /// Bytes of one lane that may be on their way to a receiver that has not read them yet. Divided by the round trip it bounds a
-    /// lane's throughput; and as what is on its way stands in the receiver's socket before an urgent packet, it bounds that one's delay.
-    pub lane_window_bytes: u32,
+    /// Bytes of one stream that may be on their way to a receiver that has not read them yet. Divided by the round trip it bounds a
+    /// stream's throughput; and as what is on its way stands in the receiver's socket before an urgent packet, it bounds that one's delay.
+    pub stream_window_bytes: u32,
     /// Connections that are not links yet and are looked at at once; for one more, the one is given
     /// up that has been silent for longest.
     pub handshakes_max: usize,
@@ -89,7 +89,7 @@ impl Default for Limits {
         Self {
             frame_bytes_max: 768 << 20,
             queued_bytes_max: 512 << 20,
-            lane_window_bytes: 2 << 20,
+            stream_window_bytes: 2 << 20,
             handshakes_max: 64,
             redial_min: Duration::from_millis(50),
             redial_max: Duration::from_secs(1),
@@ -105,10 +105,10 @@ impl Limits {
                 self.frame_bytes_max
             ));
         }
-        if !(64 << 10..=128 << 20).contains(&self.lane_window_bytes) {
+        if !(64 << 10..=128 << 20).contains(&self.stream_window_bytes) {
             return Err(format!(
-                "a lane's window of {} bytes: between 64 KiB and 128 MiB is possible",
-                self.lane_window_bytes
+                "a class's window of {} bytes: between 64 KiB and 128 MiB is possible",
+                self.stream_window_bytes
             ));
         }
         if self.redial_min.is_zero() || self.redial_min > self.redial_max {

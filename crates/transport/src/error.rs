@@ -41,12 +41,12 @@ pub enum Unreachable {
         /// Bytes allowed.
         limit: usize,
     },
-    /// More is waiting on the lane than allowed: the peer takes nothing in. The link is being closed.
+    /// More is waiting on the stream than allowed: the peer takes nothing in. The link is being closed.
     #[error("node {node} takes nothing in: {queued} bytes wait for it; its link is closed")]
     Stuck {
         /// The node addressed.
         node: NodeId,
-        /// Bytes waiting on the lane.
+        /// Bytes waiting on the stream.
         queued: usize,
     },
 }

@@ -1,4 +1,4 @@
-//! Frames: what a lane carries, and how it looks on the stream.
+//! Frames: what a stream carries, and how it looks there.
 //!
 //! On the wire, integers little-endian: `u32 total` (bytes that follow), `u8 kind`, `u64 id` (0 for one-way messages), `u32 head_len`,
 //! head, bulk. [`Encoder`] gathers frames into pieces worth writing, [`Decoder`] cuts them out of what arrives.
@@ -6,12 +6,12 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use std::fmt;
 
-/// How many lanes there are.
-pub(crate) const LANES: usize = 6;
+/// How many classes there are.
+pub(crate) const CLASSES: usize = 6;
 
-/// A class of traffic, with a stream of its own on each link. Each is ordered in itself; there is no order among lanes.
+/// A class of traffic, with a stream of its own on each link. Each is ordered in itself; there is no order among classes.
 #[derive(Copy, Clone, Eq, PartialEq, Hash, Debug)]
-pub enum Lane {
+pub enum TrafficClass {
     /// Consensus: heartbeats, votes, appends. Goes before everything else.
     Raft,
     /// Commands, queries, leases, flow control: small and awaited by someone.
@@ -21,68 +21,68 @@ pub enum Lane {
     /// Deliveries on their way to consumers.
     Delivery,
     /// Heartbeats, votes and hand-over of the shards' groups: small, and late ones cost elections.
-    ShardPulse,
+    ShardHeartbeat,
     /// Entries and views of the shards' groups: bulk, whose writers wait for its being stored.
     Shard,
 }
 
-impl Lane {
-    /// Every lane, by its byte on the wire.
-    pub const ALL: [Lane; LANES] = [
-        Lane::Raft,
-        Lane::Control,
-        Lane::Publish,
-        Lane::Delivery,
-        Lane::ShardPulse,
-        Lane::Shard,
+impl TrafficClass {
+    /// Every class, by its byte on the wire.
+    pub const ALL: [TrafficClass; CLASSES] = [
+        TrafficClass::Raft,
+        TrafficClass::Control,
+        TrafficClass::Publish,
+        TrafficClass::Delivery,
+        TrafficClass::ShardHeartbeat,
+        TrafficClass::Shard,
     ];
 
     /// The name that people and monitoring know it by.
     pub fn name(self) -> &'static str {
         match self {
-            Lane::Raft => "raft",
-            Lane::Control => "control",
-            Lane::Publish => "publish",
-            Lane::Delivery => "delivery",
-            Lane::ShardPulse => "shard_pulse",
-            Lane::Shard => "shard",
+            TrafficClass::Raft => "raft",
+            TrafficClass::Control => "control",
+            TrafficClass::Publish => "publish",
+            TrafficClass::Delivery => "delivery",
+            TrafficClass::ShardHeartbeat => "shard_pulse",
+            TrafficClass::Shard => "shard",
         }
     }
 
     pub(crate) fn index(self) -> usize {
         match self {
-            Lane::Raft => 0,
-            Lane::Control => 1,
-            Lane::Publish => 2,
-            Lane::Delivery => 3,
-            Lane::ShardPulse => 4,
-            Lane::Shard => 5,
+            TrafficClass::Raft => 0,
+            TrafficClass::Control => 1,
+            TrafficClass::Publish => 2,
+            TrafficClass::Delivery => 3,
+            TrafficClass::ShardHeartbeat => 4,
+            TrafficClass::Shard => 5,
         }
     }
 
     pub(crate) fn byte(self) -> u8 {
         match self {
-            Lane::Raft => 0,
-            Lane::Control => 1,
-            Lane::Publish => 2,
-            Lane::Delivery => 3,
-            Lane::ShardPulse => 4,
-            Lane::Shard => 5,
+            TrafficClass::Raft => 0,
+            TrafficClass::Control => 1,
+            TrafficClass::Publish => 2,
+            TrafficClass::Delivery => 3,
+            TrafficClass::ShardHeartbeat => 4,
+            TrafficClass::Shard => 5,
         }
     }
 
-    pub(crate) fn from_byte(byte: u8) -> Option<Lane> {
-        Lane::ALL.get(usize::from(byte)).copied()
+    pub(crate) fn from_byte(byte: u8) -> Option<TrafficClass> {
+        TrafficClass::ALL.get(usize::from(byte)).copied()
     }
 
     /// QUIC stream priority: of the streams with something to send, only those of the greatest priority get into a packet.
     pub(crate) fn priority(self) -> i32 {
         match self {
-            Lane::Raft => 4,
-            Lane::ShardPulse | Lane::Control => 3,
-            Lane::Shard => 2,
-            Lane::Delivery => 1,
-            Lane::Publish => 0,
+            TrafficClass::Raft => 4,
+            TrafficClass::ShardHeartbeat | TrafficClass::Control => 3,
+            TrafficClass::Shard => 2,
+            TrafficClass::Delivery => 1,
+            TrafficClass::Publish => 0,
         }
     }
 }
@@ -239,7 +239,7 @@ fn wire_u32(len: usize) -> u32 {
         .expect("the frame limit fits in a u32 and is checked before a frame is queued")
 }
 
-/// Cuts frames out of the bytes of one lane.
+/// Cuts frames out of the bytes of one stream.
 pub(crate) struct Decoder {
     buffer: BytesMut,
     total_max: usize,

@@ -21,7 +21,7 @@ pub struct Hello {
     pub incarnation: Incarnation,
     /// `host:port` at which the other nodes reach this one.
     pub address: String,
-    /// Version of the protocol of links, of their frames and lanes; links are opened between equal versions only.
+    /// Version of the protocol of links, of their frames and streams; links are opened between equal versions only.
     pub version: u32,
     /// The newest level that the node knows of what is said over links.
     pub level: Level,

@@ -1,4 +1,4 @@
-//! Links between the nodes of a cluster: QUIC with mutual TLS, one connection a pair of nodes, one stream a lane.
+//! Links between the nodes of a cluster: QUIC with mutual TLS, one connection a pair of nodes, one stream a class.
 //!
 //! # Flow
 //! [`Transport::start`] binds one UDP socket that both dials and accepts. Of two nodes the one with
@@ -6,18 +6,18 @@
 //! connection that says "dial me at this address", so that a link comes up even if only one of the
 //! two was told about the other. Whoever dials proves its address first, and its name by its
 //! certificate (`holder`). Both sides say [`Hello`] and judge the other's (`opening`), then the
-//! dialler opens one bidirectional stream a [`Lane`], and the [`Handler`] is told `link_up`. From
-//! then on frames go both ways on the lanes (`link`) until either side closes or nothing is heard
+//! dialler opens one bidirectional stream a [`TrafficClass`], and the [`Handler`] is told `link_up`. From
+//! then on frames go both ways on the streams (`link`) until either side closes or nothing is heard
 //! for the idle timeout.
 //!
 //! # Invariants
 //! - For one peer, calls of the handler are ordered: `link_up`, then messages and requests, then `link_down`; a newer link's
 //!   `link_up` comes after the older one's `link_down`, and never are two links of one node up at once.
-//! - On one lane of one link frames arrive in the order they were sent, or the link is down. Nothing is ever sent again on
+//! - On one stream of one link frames arrive in the order they were sent, or the link is down. Nothing is ever sent again on
 //!   another link: what was queued when a link broke is lost, and `link_down` is how the sender learns of it.
 //! - A request ends: with a reply, with the peer's refusal, with its link or at its deadline, whichever comes first.
-//! - Bulk lanes cannot hold up the urgent ones: streams have strict priorities, and the connection's windows are the sum of
-//!   the lanes' windows, so a lane that fills its own window leaves the others' untouched.
+//! - Bulk streams cannot hold up the urgent ones: streams have strict priorities, and the connection's windows are the sum of
+//!   the streams' windows, so a stream that fills its own window leaves the others' untouched.
 //! - A peer's announced lengths allocate nothing: buffers grow with the bytes that have come.
 //!
 //! # Cost
@@ -53,7 +53,7 @@ mod transport;
 
 pub use config::{Config, Limits, PeerAddress};
 pub use error::{RequestError, StartError, Unreachable};
-pub use frame::{Frame, Lane};
+pub use frame::{Frame, TrafficClass};
 pub use handler::{Handler, ReplyTo};
 pub use hello::Hello;
 pub use link::{LinkId, LinkInfo};
@@ -61,6 +61,6 @@ pub use network::{Network, TokioNetwork};
 #[cfg(feature = "turmoil")]
 pub use sim::SimNetwork;
 pub use tls::{SERVER_NAME, Tls, TlsError};
-pub use traffic::{LaneTraffic, Volume};
+pub use traffic::{ClassTraffic, Volume};
 pub use transport::Transport;
 pub use warren_model::{Incarnation, NodeId};

@@ -1,16 +1,16 @@
-//! One link that is up: its lanes' readers and writers, its open requests, its end.
+//! One link that is up: its streams' readers and writers, its open requests, its end.
 //!
-//! Flow: [`Link::run`] starts a reader and a writer a lane and waits until the first of them ends: that ends the connection, thereby
+//! Flow: [`Link::run`] starts a reader and a writer a stream and waits until the first of them ends: that ends the connection, thereby
 //! all of them, then the open requests, and then the link is told down. Whatever wants a link gone closes its connection.
 
 use crate::{
-    Frame, Handler, Hello, Lane, RequestError, Unreachable,
+    Frame, Handler, Hello, RequestError, TrafficClass, Unreachable,
     close::{CloseCode, Ended},
     config::Limits,
-    frame::{Decoder, Encoder, Envelope, Kind, LANES},
+    frame::{CLASSES, Decoder, Encoder, Envelope, Kind},
     handler::ReplyTo,
-    queue::{LaneQueue, PushError},
-    traffic::{Counters, LaneTraffic},
+    queue::{PushError, SendQueue},
+    traffic::{ClassTraffic, Counters},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -50,7 +50,7 @@ pub struct LinkInfo {
     pub since: Instant,
     /// Whether this node dialled.
     pub dialled: bool,
-    /// Bytes that wait to be written, over all lanes.
+    /// Bytes that wait to be written, over all streams.
     pub queued_bytes: usize,
     /// Bytes of datagrams that came over it.
     pub received_bytes: u64,
@@ -58,8 +58,8 @@ pub struct LinkInfo {
     pub sent_bytes: u64,
     /// Packets that QUIC takes for lost and has sent again.
     pub lost_packets: u64,
-    /// What went over each lane.
-    pub lanes: [LaneTraffic; LANES],
+    /// What went over each stream.
+    pub classes: [ClassTraffic; CLASSES],
 }
 
 /// What a writer gathers at most before it writes.
@@ -67,8 +67,8 @@ const WRITE_LEN: usize = 256 * 1024;
 /// Pieces taken from QUIC in one read.
 const READ_CHUNKS: usize = 64;
 
-/// The lanes of a connection, indexed by [`Lane::index`].
-pub(crate) type LaneStreams = [(SendStream, RecvStream); LANES];
+/// The streams of a connection, indexed by [`TrafficClass::index`].
+pub(crate) type Streams = [(SendStream, RecvStream); CLASSES];
 
 pub(crate) struct Link {
     pub id: LinkId,
@@ -77,7 +77,7 @@ pub(crate) struct Link {
     dialled: bool,
     since: Instant,
     limits: Limits,
-    queues: [LaneQueue; LANES],
+    queues: [SendQueue; CLASSES],
     counters: Counters,
     requests: Mutex<Requests>,
     /// Set as soon as the end is known, before the link is taken off the list of links.
@@ -119,22 +119,22 @@ impl Link {
     /// Serves the link until its end and says why it ended. All that belongs to the link is over when this returns.
     pub(crate) async fn run(
         self: &Arc<Self>,
-        lanes: LaneStreams,
+        classes: Streams,
         handler: Arc<dyn Handler>,
     ) -> String {
         let mut tasks = JoinSet::new();
-        for (lane, (send, recv)) in Lane::ALL.into_iter().zip(lanes) {
+        for (class, (send, recv)) in TrafficClass::ALL.into_iter().zip(classes) {
             let (link, handler) = (self.clone(), handler.clone());
-            tasks.spawn(async move { link.read_lane(lane, recv, &*handler).await });
+            tasks.spawn(async move { link.read_stream(class, recv, &*handler).await });
             let link = self.clone();
-            tasks.spawn(async move { link.write_lane(lane, send).await });
+            tasks.spawn(async move { link.write_stream(class, send).await });
         }
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended {
                 // A handler's panic: what it was told is in an unknown state, so the peer must not go on.
                 tracing::error!(peer = %self.hello.name, %error, "a task of the link broke");
             }
-            self.close(CloseCode::Protocol, "a lane ended");
+            self.close(CloseCode::Protocol, "a stream ended");
         }
         let open = {
             let mut requests = self.requests.lock();
@@ -182,21 +182,21 @@ impl Link {
             rtt: self.connection.rtt(),
             since: self.since,
             dialled: self.dialled,
-            queued_bytes: self.queues.iter().map(LaneQueue::bytes).sum(),
+            queued_bytes: self.queues.iter().map(SendQueue::bytes).sum(),
             received_bytes: stats.udp_rx.bytes,
             sent_bytes: stats.udp_tx.bytes,
             lost_packets: stats.path.lost_packets,
-            lanes: self.counters.read(),
+            classes: self.counters.read(),
         }
     }
 
-    pub(crate) fn queued_bytes(&self, lane: Lane) -> usize {
-        self.queues[lane.index()].bytes()
+    pub(crate) fn queued_bytes(&self, class: TrafficClass) -> usize {
+        self.queues[class.index()].bytes()
     }
 
-    pub(crate) fn send(&self, lane: Lane, frame: Frame) -> Result<(), Unreachable> {
+    pub(crate) fn send(&self, class: TrafficClass, frame: Frame) -> Result<(), Unreachable> {
         self.push(
-            lane,
+            class,
             Envelope {
                 kind: Kind::Message,
                 id: 0,
@@ -208,7 +208,7 @@ impl Link {
     /// Queues a request. The receiver gets its outcome; [`Link::forget`] gives it up.
     pub(crate) fn request(
         &self,
-        lane: Lane,
+        class: TrafficClass,
         frame: Frame,
     ) -> Result<(u64, oneshot::Receiver<Result<Frame, RequestError>>), RequestError> {
         let (requester, outcome) = oneshot::channel();
@@ -223,7 +223,7 @@ impl Link {
             id
         };
         if let Err(error) = self.push(
-            lane,
+            class,
             Envelope {
                 kind: Kind::Request,
                 id,
@@ -241,9 +241,9 @@ impl Link {
         self.requests.lock().open.remove(&id);
     }
 
-    pub(crate) fn reply(&self, lane: Lane, id: u64, frame: Frame) {
+    pub(crate) fn reply(&self, class: TrafficClass, id: u64, frame: Frame) {
         match self.push(
-            lane,
+            class,
             Envelope {
                 kind: Kind::Reply,
                 id,
@@ -256,15 +256,15 @@ impl Link {
             }
             Err(error @ Unreachable::TooLarge { .. }) => {
                 tracing::warn!(peer = %self.hello.name, %error, "a reply was not sent");
-                self.give_no_reply(lane, id);
+                self.give_no_reply(class, id);
             }
         }
     }
 
-    pub(crate) fn give_no_reply(&self, lane: Lane, id: u64) {
+    pub(crate) fn give_no_reply(&self, class: TrafficClass, id: u64) {
         // When the link is down, the requester knows.
         let _ = self.push(
-            lane,
+            class,
             Envelope {
                 kind: Kind::NoReply,
                 id,
@@ -273,19 +273,19 @@ impl Link {
         );
     }
 
-    fn push(&self, lane: Lane, envelope: Envelope) -> Result<(), Unreachable> {
+    fn push(&self, class: TrafficClass, envelope: Envelope) -> Result<(), Unreachable> {
         let node = self.hello.node;
         let (bytes, limit) = (envelope.frame.wire_len(), self.limits.frame_bytes_max);
         if bytes > limit {
             return Err(Unreachable::TooLarge { node, bytes, limit });
         }
-        match self.queues[lane.index()].push(envelope, self.limits.queued_bytes_max) {
+        match self.queues[class.index()].push(envelope, self.limits.queued_bytes_max) {
             Ok(()) => Ok(()),
             Err(PushError::Closed) => Err(Unreachable::NoLink { node }),
             Err(PushError::Full(queued)) => {
                 self.close(
                     CloseCode::Stuck,
-                    &format!("{queued} bytes wait on lane {lane:?} and are not taken"),
+                    &format!("{queued} bytes wait on class {class:?} and are not taken"),
                 );
                 Err(Unreachable::Stuck { node, queued })
             }
@@ -293,9 +293,9 @@ impl Link {
     }
 
     /// Writes what is queued, in as large pieces as there are, and never waits for more.
-    async fn write_lane(&self, lane: Lane, mut stream: SendStream) {
-        let queue = &self.queues[lane.index()];
-        let sent = &self.counters.sent[lane.index()];
+    async fn write_stream(&self, class: TrafficClass, mut stream: SendStream) {
+        let queue = &self.queues[class.index()];
+        let sent = &self.counters.sent[class.index()];
         let (mut encoder, mut frames) = (Encoder::default(), 0);
         while let Some(mut batch) = queue.take().await {
             while let Some(envelope) = batch.pop_front() {
@@ -314,9 +314,9 @@ impl Link {
         }
     }
 
-    async fn read_lane(
+    async fn read_stream(
         self: &Arc<Self>,
-        lane: Lane,
+        class: TrafficClass,
         mut stream: RecvStream,
         handler: &dyn Handler,
     ) {
@@ -332,28 +332,31 @@ impl Link {
                 match decoder.next() {
                     Ok(Some(envelope)) => {
                         frames += 1;
-                        self.receive(lane, envelope, handler);
+                        self.receive(class, envelope, handler);
                     }
                     Ok(None) => break,
                     Err(problem) => {
-                        self.close(CloseCode::Protocol, &format!("on lane {lane:?}: {problem}"));
+                        self.close(
+                            CloseCode::Protocol,
+                            &format!("on class {class:?}: {problem}"),
+                        );
                         return;
                     }
                 }
             }
-            self.counters.received[lane.index()].add(frames, bytes);
-            // A lane that is always readable must not starve the other tasks of its thread.
+            self.counters.received[class.index()].add(frames, bytes);
+            // A stream that is always readable must not starve the other tasks of its thread.
             tokio::task::consume_budget().await;
         }
     }
 
-    fn receive(self: &Arc<Self>, lane: Lane, envelope: Envelope, handler: &dyn Handler) {
+    fn receive(self: &Arc<Self>, class: TrafficClass, envelope: Envelope, handler: &dyn Handler) {
         let Envelope { kind, id, frame } = envelope;
         let from: NodeId = self.hello.node;
         match kind {
-            Kind::Message => handler.message(from, lane, frame),
+            Kind::Message => handler.message(from, class, frame),
             Kind::Request => {
-                handler.request(from, lane, frame, ReplyTo::over(self.clone(), lane, id))
+                handler.request(from, class, frame, ReplyTo::over(self.clone(), class, id))
             }
             Kind::Reply => self.answer(id, Ok(frame)),
             Kind::NoReply => self.answer(id, Err(RequestError::Refused)),

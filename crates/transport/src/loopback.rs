@@ -1,10 +1,10 @@
-//! A node's frames to itself: delivered to its own handler by a task a lane, in order, never from within the sender's call.
+//! A node's frames to itself: delivered to its own handler by a task a class, in order, never from within the sender's call.
 
 use crate::{
-    Frame, Handler, Lane, ReplyTo, RequestError, Unreachable,
+    Frame, Handler, ReplyTo, RequestError, TrafficClass, Unreachable,
     config::Limits,
-    frame::{Envelope, Kind, LANES},
-    queue::{LaneQueue, PushError},
+    frame::{CLASSES, Envelope, Kind},
+    queue::{PushError, SendQueue},
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
@@ -14,7 +14,7 @@ use warren_model::NodeId;
 pub(crate) struct Loopback {
     own: NodeId,
     limits: Limits,
-    queues: [LaneQueue; LANES],
+    queues: [SendQueue; CLASSES],
     requests: Mutex<Requests>,
 }
 
@@ -37,24 +37,24 @@ impl Loopback {
             queues: Default::default(),
             requests: Mutex::default(),
         });
-        for lane in Lane::ALL {
+        for class in TrafficClass::ALL {
             let (loopback, handler) = (loopback.clone(), handler.clone());
-            runtime.spawn(async move { loopback.deliver(lane, &*handler).await });
+            runtime.spawn(async move { loopback.deliver(class, &*handler).await });
         }
         loopback
     }
 
-    async fn deliver(&self, lane: Lane, handler: &dyn Handler) {
-        let queue = &self.queues[lane.index()];
+    async fn deliver(&self, class: TrafficClass, handler: &dyn Handler) {
+        let queue = &self.queues[class.index()];
         while let Some(batch) = queue.take().await {
             for Envelope { kind, id, frame } in batch {
                 queue.written(frame.wire_len());
                 match kind {
-                    Kind::Message => handler.message(self.own, lane, frame),
+                    Kind::Message => handler.message(self.own, class, frame),
                     Kind::Request => {
                         let requester = self.requests.lock().open.remove(&id);
                         if let Some(requester) = requester {
-                            handler.request(self.own, lane, frame, ReplyTo::own(requester));
+                            handler.request(self.own, class, frame, ReplyTo::own(requester));
                         }
                     }
                     // Replies go straight to the requester.
@@ -65,9 +65,9 @@ impl Loopback {
         }
     }
 
-    pub(crate) fn send(&self, lane: Lane, frame: Frame) -> Result<(), Unreachable> {
+    pub(crate) fn send(&self, class: TrafficClass, frame: Frame) -> Result<(), Unreachable> {
         self.push(
-            lane,
+            class,
             Envelope {
                 kind: Kind::Message,
                 id: 0,
@@ -78,7 +78,7 @@ impl Loopback {
 
     pub(crate) fn request(
         &self,
-        lane: Lane,
+        class: TrafficClass,
         frame: Frame,
     ) -> Result<oneshot::Receiver<Result<Frame, RequestError>>, RequestError> {
         let (requester, outcome) = oneshot::channel();
@@ -91,7 +91,7 @@ impl Loopback {
         };
         if self
             .push(
-                lane,
+                class,
                 Envelope {
                     kind: Kind::Request,
                     id,
@@ -106,14 +106,14 @@ impl Loopback {
         Ok(outcome)
     }
 
-    fn push(&self, lane: Lane, envelope: Envelope) -> Result<(), Unreachable> {
+    fn push(&self, class: TrafficClass, envelope: Envelope) -> Result<(), Unreachable> {
         let node = self.own;
         let (bytes, limit) = (envelope.frame.wire_len(), self.limits.frame_bytes_max);
         if bytes > limit {
             // As if it were for another node: what works must not depend on where a queue lives.
             return Err(Unreachable::TooLarge { node, bytes, limit });
         }
-        self.queues[lane.index()]
+        self.queues[class.index()]
             .push(envelope, self.limits.queued_bytes_max)
             .map_err(|error| match error {
                 PushError::Closed => Unreachable::NoLink { node },
@@ -121,8 +121,8 @@ impl Loopback {
             })
     }
 
-    pub(crate) fn queued_bytes(&self, lane: Lane) -> usize {
-        self.queues[lane.index()].bytes()
+    pub(crate) fn queued_bytes(&self, class: TrafficClass) -> usize {
+        self.queues[class.index()].bytes()
     }
 
     pub(crate) fn close(&self) {

@@ -1,16 +1,16 @@
-//! How a link opens: greetings, their judgement, and the lanes.
+//! How a link opens: greetings, their judgement, and the streams.
 //!
-//! Dialler: connects, opens a stream, sends a purpose byte and its Hello, reads the acceptor's Hello, judges it, opens the lanes (each
-//! begins with the lane's byte). Acceptor: reads, judges, answers with its Hello, takes the lanes. Whoever says no closes the
+//! Dialler: connects, opens a stream, sends a purpose byte and its Hello, reads the acceptor's Hello, judges it, opens the streams (each
+//! begins with the class's byte). Acceptor: reads, judges, answers with its Hello, takes the classes. Whoever says no closes the
 //! connection with the reason. A knock stops after the acceptor's judgement: it closes the connection and dials the knocker.
 
 use crate::{
-    Hello, Lane,
+    Hello, TrafficClass,
     close::{CloseCode, Ended},
-    frame::LANES,
+    frame::CLASSES,
     hello::ReadError,
     holder::Holder,
-    link::LaneStreams,
+    link::Streams,
     peers,
     places::{Place, Places},
     tls::SERVER_NAME,
@@ -57,7 +57,7 @@ pub(crate) async fn dial(
         let connection = connect(inner, address).await?;
         let result = introduce(inner, &connection, name, purpose).await;
         match result {
-            Ok((hello, lanes)) => inner.establish(connection, hello, lanes, true).await,
+            Ok((hello, classes)) => inner.establish(connection, hello, classes, true).await,
             Err(problem) => Err(match connection.close_reason() {
                 // What the peer said is the cause of what failed here.
                 Some(reason @ quinn::ConnectionError::ApplicationClosed(_)) => Ended::of(&reason),
@@ -100,7 +100,7 @@ async fn introduce(
     connection: &Connection,
     name: &str,
     purpose: Purpose,
-) -> Result<(Hello, LaneStreams), Ended> {
+) -> Result<(Hello, Streams), Ended> {
     let lost = |e: &dyn std::fmt::Display| Ended::Lost(e.to_string());
     let holder = Holder::of(connection).map_err(|problem| refuse(connection, problem))?;
     let (mut send, mut recv) = connection.open_bi().await.map_err(|e| Ended::of(&e))?;
@@ -122,20 +122,22 @@ async fn introduce(
     }
     identify(inner, &holder, &hello).map_err(|problem| refuse(connection, problem))?;
     judge(inner, &own, &hello).map_err(|problem| refuse(connection, problem))?;
-    let open = async |lane: Lane| -> Result<(SendStream, RecvStream), Ended> {
+    let open = async |class: TrafficClass| -> Result<(SendStream, RecvStream), Ended> {
         let (mut send, recv) = connection.open_bi().await.map_err(|e| Ended::of(&e))?;
-        send.set_priority(lane.priority()).map_err(|e| lost(&e))?;
-        send.write_all(&[lane.byte()]).await.map_err(|e| lost(&e))?;
+        send.set_priority(class.priority()).map_err(|e| lost(&e))?;
+        send.write_all(&[class.byte()])
+            .await
+            .map_err(|e| lost(&e))?;
         Ok((send, recv))
     };
-    let mut lanes = Vec::with_capacity(LANES);
-    for lane in Lane::ALL {
-        lanes.push(open(lane).await?);
+    let mut classes = Vec::with_capacity(CLASSES);
+    for class in TrafficClass::ALL {
+        classes.push(open(class).await?);
     }
-    let lanes = lanes
+    let classes = classes
         .try_into()
-        .map_err(|_| Ended::Lost("lanes are missing".into()))?;
-    Ok((hello, lanes))
+        .map_err(|_| Ended::Lost("classes are missing".into()))?;
+    Ok((hello, classes))
 }
 
 /// Says no to the peer, and why.
@@ -203,7 +205,7 @@ async fn accept(
     let connection = incoming.await.map_err(|e| Ended::of(&e))?;
     let result = answer(inner, &connection, who).await;
     match result {
-        Ok(Some((hello, lanes))) => inner.establish(connection, hello, lanes, false).await,
+        Ok(Some((hello, classes))) => inner.establish(connection, hello, classes, false).await,
         Ok(None) => Ok(()),
         Err(problem @ Ended::Refused(_)) => Err(problem),
         Err(problem) => Err(connection
@@ -216,7 +218,7 @@ async fn answer(
     inner: &Arc<Inner>,
     connection: &Connection,
     who: &mut Option<String>,
-) -> Result<Option<(Hello, LaneStreams)>, Ended> {
+) -> Result<Option<(Hello, Streams)>, Ended> {
     let lost = |e: &dyn std::fmt::Display| Ended::Lost(e.to_string());
     // Before anything is read: TLS has only asked for a certificate of the cluster's CA.
     let holder = Holder::of(connection).map_err(|problem| refuse(connection, problem))?;
@@ -261,27 +263,27 @@ async fn answer(
     send.write_all(&own.encode()).await.map_err(|e| lost(&e))?;
     // The peer may have refused us and be gone.
     let _ = send.finish();
-    Ok(Some((hello, take_lanes(connection).await?)))
+    Ok(Some((hello, take_streams(connection).await?)))
 }
 
-async fn take_lanes(connection: &Connection) -> Result<LaneStreams, Ended> {
-    let mut lanes = [const { None }; LANES];
-    while lanes.iter().any(Option::is_none) {
+async fn take_streams(connection: &Connection) -> Result<Streams, Ended> {
+    let mut classes = [const { None }; CLASSES];
+    while classes.iter().any(Option::is_none) {
         let (send, mut recv) = connection.accept_bi().await.map_err(|e| Ended::of(&e))?;
         let mut byte = [0];
         recv.read_exact(&mut byte)
             .await
             .map_err(|e| Ended::Lost(e.to_string()))?;
-        let lane = Lane::from_byte(byte[0])
-            .ok_or_else(|| refuse(connection, format!("unknown lane {}", byte[0])))?;
-        send.set_priority(lane.priority())
+        let class = TrafficClass::from_byte(byte[0])
+            .ok_or_else(|| refuse(connection, format!("unknown class {}", byte[0])))?;
+        send.set_priority(class.priority())
             .map_err(|e| Ended::Lost(e.to_string()))?;
-        lanes[lane.index()] = Some((send, recv));
+        classes[class.index()] = Some((send, recv));
     }
-    let lanes: Vec<_> = lanes.into_iter().flatten().collect();
-    lanes
+    let classes: Vec<_> = classes.into_iter().flatten().collect();
+    classes
         .try_into()
-        .map_err(|_| Ended::Lost("lanes are missing".into()))
+        .map_err(|_| Ended::Lost("classes are missing".into()))
 }
 
 /// Whether the peer is who it says it is, by the certificate that it has shown.
@@ -322,7 +324,7 @@ pub(crate) fn judge(inner: &Inner, own: &Hello, peer: &Hello) -> Result<(), Stri
     inner.handler.admit(peer)
 }
 
-/// Time for a link to open, from the first packet to the last lane.
+/// Time for a link to open, from the first packet to the last stream.
 pub(crate) fn handshake_time(idle_timeout: Duration) -> Duration {
     idle_timeout * 2
 }

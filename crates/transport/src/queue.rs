@@ -1,4 +1,4 @@
-//! What waits to be written on one lane of one link: filled from anywhere, emptied by the lane's writer.
+//! What waits to be written on one stream of one link: filled from anywhere, emptied by the stream's writer.
 
 use crate::frame::Envelope;
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ pub(crate) enum PushError {
 }
 
 #[derive(Default)]
-pub(crate) struct LaneQueue {
+pub(crate) struct SendQueue {
     waiting: Mutex<Waiting>,
     /// Bytes queued and not yet taken over by QUIC, those that the writer holds included.
     bytes: AtomicUsize,
@@ -31,7 +31,7 @@ struct Waiting {
     closed: bool,
 }
 
-impl LaneQueue {
+impl SendQueue {
     /// Queues at the end. A single frame may exceed `bytes_max`; a second one behind it may not.
     pub(crate) fn push(&self, envelope: Envelope, bytes_max: usize) -> Result<(), PushError> {
         let len = envelope.frame.wire_len();
@@ -103,7 +103,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_takes_nothing_until_bytes_are_written() {
-        let queue = LaneQueue::default();
+        let queue = SendQueue::default();
         queue.push(envelope(1_000), 100).unwrap();
         let queued = queue.bytes();
         assert_eq!(queue.push(envelope(1), 100), Err(PushError::Full(queued)));

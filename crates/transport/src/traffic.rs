@@ -1,11 +1,11 @@
-//! What went over the lanes of a link.
+//! What went over the streams of a link.
 //!
-//! Each number is written by one task, a lane's reader or writer, once for all that it took at a time; whoever wants to know reads them.
+//! Each number is written by one task, a stream's reader or writer, once for all that it took at a time; whoever wants to know reads them.
 
-use crate::{Lane, frame::LANES};
+use crate::{TrafficClass, frame::CLASSES};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Frames and their bytes, as they are on the lane's stream.
+/// Frames and their bytes, as they are on the class's stream.
 #[derive(Copy, Clone, Eq, PartialEq, Default, Debug)]
 pub struct Volume {
     /// Frames.
@@ -14,11 +14,11 @@ pub struct Volume {
     pub bytes: u64,
 }
 
-/// What went over one lane since the link is up.
+/// What went over one stream since the link is up.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
-pub struct LaneTraffic {
-    /// The lane.
-    pub lane: Lane,
+pub struct ClassTraffic {
+    /// The class.
+    pub class: TrafficClass,
     /// Written to the peer.
     pub sent: Volume,
     /// Read from the peer.
@@ -45,19 +45,19 @@ impl Counter {
     }
 }
 
-/// The counters of a link, by [`Lane::index`].
+/// The counters of a link, by [`TrafficClass::index`].
 #[derive(Default)]
 pub(crate) struct Counters {
-    pub(crate) sent: [Counter; LANES],
-    pub(crate) received: [Counter; LANES],
+    pub(crate) sent: [Counter; CLASSES],
+    pub(crate) received: [Counter; CLASSES],
 }
 
 impl Counters {
-    pub(crate) fn read(&self) -> [LaneTraffic; LANES] {
-        Lane::ALL.map(|lane| LaneTraffic {
-            lane,
-            sent: self.sent[lane.index()].read(),
-            received: self.received[lane.index()].read(),
+    pub(crate) fn read(&self) -> [ClassTraffic; CLASSES] {
+        TrafficClass::ALL.map(|class| ClassTraffic {
+            class,
+            sent: self.sent[class.index()].read(),
+            received: self.received[class.index()].read(),
         })
     }
 }

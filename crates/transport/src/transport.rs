@@ -1,10 +1,10 @@
 //! The transport itself: the endpoint, the links that are up, and what its user calls.
 
 use crate::{
-    Config, Frame, Handler, Hello, Lane, Limits, LinkId, LinkInfo, Network, PeerAddress,
-    RequestError, StartError, Unreachable,
+    Config, Frame, Handler, Hello, Limits, LinkId, LinkInfo, Network, PeerAddress, RequestError,
+    StartError, TrafficClass, Unreachable,
     close::{CloseCode, Ended},
-    link::{LaneStreams, Link},
+    link::{Link, Streams},
     loopback::Loopback,
     opening,
     peers::{self, Peers},
@@ -156,36 +156,36 @@ impl Transport {
         peers::set(&self.inner, peers);
     }
 
-    /// Queues a one-way message and returns at once. What is queued for one node and lane arrives in this order, or its link goes
+    /// Queues a one-way message and returns at once. What is queued for one node and class arrives in this order, or its link goes
     /// down. A node's messages to itself go to its own handler, in order too.
-    pub fn send(&self, to: NodeId, lane: Lane, frame: Frame) -> Result<(), Unreachable> {
+    pub fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) -> Result<(), Unreachable> {
         if to == self.inner.own {
-            return self.inner.loopback.send(lane, frame);
+            return self.inner.loopback.send(class, frame);
         }
         match self.inner.link(to) {
-            Some(link) => link.send(lane, frame),
+            Some(link) => link.send(class, frame),
             None => Err(Unreachable::NoLink { node: to }),
         }
     }
 
-    /// Sends a request, in order with the lane's messages, and waits for its reply. Giving up the future gives up the request.
+    /// Sends a request, in order with the stream's messages, and waits for its reply. Giving up the future gives up the request.
     pub async fn request(
         &self,
         to: NodeId,
-        lane: Lane,
+        class: TrafficClass,
         frame: Frame,
         deadline: Duration,
     ) -> Result<Frame, RequestError> {
         let until = Instant::now() + deadline;
         if to == self.inner.own {
-            let outcome = self.inner.loopback.request(lane, frame)?;
+            let outcome = self.inner.loopback.request(class, frame)?;
             return match timeout_at(until, outcome).await {
                 Ok(outcome) => outcome.unwrap_or(Err(RequestError::LinkLost)),
                 Err(_) => Err(RequestError::TimedOut),
             };
         }
         let link = self.inner.link(to).ok_or(RequestError::Unreachable)?;
-        let (id, outcome) = link.request(lane, frame)?;
+        let (id, outcome) = link.request(class, frame)?;
         let _forget = Forget { link: &link, id };
         match timeout_at(until, outcome).await {
             Ok(outcome) => outcome.unwrap_or(Err(RequestError::LinkLost)),
@@ -210,14 +210,14 @@ impl Transport {
         Some(link.connection.stats().udp_rx.datagrams)
     }
 
-    /// Bytes that wait to be written to that node on that lane: grows when the node takes in less than it is sent.
-    pub fn queued_bytes(&self, to: NodeId, lane: Lane) -> usize {
+    /// Bytes that wait to be written to that node on that stream: grows when the node takes in less than it is sent.
+    pub fn queued_bytes(&self, to: NodeId, class: TrafficClass) -> usize {
         if to == self.inner.own {
-            return self.inner.loopback.queued_bytes(lane);
+            return self.inner.loopback.queued_bytes(class);
         }
         self.inner
             .link(to)
-            .map_or(0, |link| link.queued_bytes(lane))
+            .map_or(0, |link| link.queued_bytes(class))
     }
 
     /// Takes the link to that node down, if there is one; it comes up again while the node is a peer and both admit each other.
@@ -304,7 +304,7 @@ impl Inner {
         self: &Arc<Self>,
         connection: Connection,
         hello: Hello,
-        lanes: LaneStreams,
+        classes: Streams,
         dialled: bool,
     ) -> Result<(), Ended> {
         let shut_down = self.placing.lock().await;
@@ -340,13 +340,13 @@ impl Inner {
             link.connection.remote_address()
         );
         self.handler.link_up(&link.hello, id);
-        self.runtime.spawn(self.clone().serve(link, lanes));
+        self.runtime.spawn(self.clone().serve(link, classes));
         Ok(())
     }
 
     /// Serves a link until its end, then takes it off the list.
-    async fn serve(self: Arc<Self>, link: Arc<Link>, lanes: LaneStreams) {
-        let reason = link.run(lanes, self.handler.clone()).await;
+    async fn serve(self: Arc<Self>, link: Arc<Link>, classes: Streams) {
+        let reason = link.run(classes, self.handler.clone()).await;
         tracing::info!(
             "link with node {:?} is down: {}, {reason}",
             link.hello.name,
@@ -424,12 +424,12 @@ const REORDERED_ROUND_TRIPS_MAX: f32 = 2.0;
 /// looking costs a few packets that nobody waits for.
 const BLACK_HOLE_COOLDOWN: Duration = Duration::from_secs(1);
 
-const LANES: u32 = Lane::ALL.len() as u32;
+const CLASSES: u32 = TrafficClass::ALL.len() as u32;
 
 fn quic_config(config: &Config) -> Result<Arc<TransportConfig>, StartError> {
-    let window = config.limits.lane_window_bytes;
-    // Room for every lane's full window and the greetings, so that no lane waits for another's.
-    let all = window * LANES + (64 << 10);
+    let window = config.limits.stream_window_bytes;
+    // Room for every stream's full window and the greetings, so that no stream waits for another's.
+    let all = window * CLASSES + (64 << 10);
     let mut quic = TransportConfig::default();
     let idle = config
         .idle_timeout
@@ -440,8 +440,8 @@ fn quic_config(config: &Config) -> Result<Arc<TransportConfig>, StartError> {
         .black_hole_cooldown(BLACK_HOLE_COOLDOWN);
     quic.max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(config.heartbeat))
-        // The greeting's stream and the lanes.
-        .max_concurrent_bidi_streams(VarInt::from_u32(LANES + 1))
+        // The greeting's stream and one for each class.
+        .max_concurrent_bidi_streams(VarInt::from_u32(CLASSES + 1))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(window))

@@ -7,8 +7,8 @@ use common::{Ca, Log, Node, Told, config, pair, text, until};
 use std::{net::UdpSocket, sync::Arc, time::Duration};
 use tokio::time::Instant;
 use warren_transport::{
-    Config, Incarnation, Lane, NodeId, PeerAddress, RequestError, Tls, TokioNetwork, Transport,
-    Unreachable,
+    Config, Incarnation, NodeId, PeerAddress, RequestError, Tls, TokioNetwork, TrafficClass,
+    Transport, Unreachable,
 };
 
 const LONG: Duration = Duration::from_secs(20);
@@ -44,7 +44,8 @@ async fn a_shutdown_is_seen_at_once_and_fails_open_requests() {
     let (a, b) = pair().await;
     let began = Instant::now();
     let (outcome, ()) = tokio::join!(
-        a.transport.request(b.id, Lane::Control, text("keep"), LONG),
+        a.transport
+            .request(b.id, TrafficClass::Control, text("keep"), LONG),
         async {
             until("the request is there", || b.log.kept.lock().len() == 1).await;
             b.transport.shutdown().await;
@@ -59,7 +60,7 @@ async fn a_shutdown_is_seen_at_once_and_fails_open_requests() {
     assert_eq!(b.log.downs(), 1, "shutdown returns after link_down");
     until("a is told", || a.log.downs() == 1).await;
     assert_eq!(
-        a.transport.send(b.id, Lane::Control, text("x")),
+        a.transport.send(b.id, TrafficClass::Control, text("x")),
         Err(Unreachable::NoLink { node: b.id })
     );
 }
@@ -78,7 +79,7 @@ async fn a_killed_peer_is_noticed_by_silence() {
     b.kill();
     assert_eq!(
         a.transport
-            .request(to, Lane::Control, text("keep"), LONG)
+            .request(to, TrafficClass::Control, text("keep"), LONG)
             .await,
         Err(RequestError::LinkLost)
     );
@@ -135,7 +136,7 @@ async fn a_restarted_peer_is_linked_again_well_before_the_idle_timeout() {
     assert_eq!(b.transport.links()[0].hello.incarnation, Incarnation(2));
     assert_eq!(
         b.transport
-            .request(NodeId(1), Lane::Raft, text("echo"), LONG)
+            .request(NodeId(1), TrafficClass::Raft, text("echo"), LONG)
             .await,
         Ok(text("echo"))
     );
@@ -391,7 +392,7 @@ async fn garbage_on_the_port_harms_nothing() {
     }
     assert_eq!(
         b.transport
-            .request(a.id, Lane::Raft, text("echo"), LONG)
+            .request(a.id, TrafficClass::Raft, text("echo"), LONG)
             .await,
         Ok(text("echo"))
     );

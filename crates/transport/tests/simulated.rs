@@ -11,8 +11,8 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 use warren_transport::{
-    Config, Frame, Hello, Incarnation, Lane, NodeId, PeerAddress, RequestError, SimNetwork, Tls,
-    Transport,
+    Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, SimNetwork, Tls,
+    TrafficClass, Transport,
 };
 
 const PORT: u16 = 25_672;
@@ -89,14 +89,14 @@ fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_
         let bulk = Frame::new("echo", vec![5u8; 300_000]);
         assert_eq!(
             transport
-                .request(a, Lane::Publish, bulk.clone(), LONG)
+                .request(a, TrafficClass::Publish, bulk.clone(), LONG)
                 .await,
             Ok(bulk)
         );
 
         turmoil::partition("a", "b");
         let (reply, ()) = tokio::join!(
-            transport.request(a, Lane::Raft, text("echo"), LONG),
+            transport.request(a, TrafficClass::Raft, text("echo"), LONG),
             async {
                 sleep(Duration::from_millis(800)).await;
                 turmoil::repair("a", "b");
@@ -107,7 +107,9 @@ fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_
         turmoil::partition("a", "b");
         let cut = Instant::now();
         assert_eq!(
-            transport.request(a, Lane::Raft, text("echo"), LONG).await,
+            transport
+                .request(a, TrafficClass::Raft, text("echo"), LONG)
+                .await,
             Err(RequestError::LinkLost)
         );
         let noticed = cut.elapsed();
@@ -116,7 +118,9 @@ fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_
             "{noticed:?}"
         );
         assert_eq!(
-            transport.request(a, Lane::Raft, text("echo"), LONG).await,
+            transport
+                .request(a, TrafficClass::Raft, text("echo"), LONG)
+                .await,
             Err(RequestError::Unreachable)
         );
         sleep(Duration::from_secs(8)).await;
@@ -129,7 +133,9 @@ fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_
             repaired.elapsed()
         );
         assert_eq!(
-            transport.request(a, Lane::Raft, text("echo"), LONG).await,
+            transport
+                .request(a, TrafficClass::Raft, text("echo"), LONG)
+                .await,
             Ok(text("echo"))
         );
         Ok(())
@@ -171,7 +177,7 @@ fn a_crashed_node_is_linked_again_when_it_is_back() {
         assert_eq!((of_b.ups(), of_b.downs()), (2, 1));
         assert_eq!(
             transport
-                .request(NodeId(1), Lane::Control, text("echo"), LONG)
+                .request(NodeId(1), TrafficClass::Control, text("echo"), LONG)
                 .await,
             Ok(text("echo"))
         );
@@ -219,7 +225,7 @@ fn history(seed: u64, tls_a: Tls, tls_b: Tls) -> Vec<String> {
             let outcome = transport
                 .request(
                     NodeId(1),
-                    Lane::ALL[n % Lane::ALL.len()],
+                    TrafficClass::ALL[n % TrafficClass::ALL.len()],
                     frame,
                     Duration::from_millis(700),
                 )

@@ -7,22 +7,22 @@ use bytes::Bytes;
 use common::{Ca, Node, config, pair, text, until};
 use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, timeout};
-use warren_transport::{Frame, Lane, NodeId, RequestError, Unreachable, Volume};
+use warren_transport::{Frame, NodeId, RequestError, TrafficClass, Unreachable, Volume};
 
 const LONG: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_lane_keeps_its_order_both_ways() {
+async fn every_class_keeps_its_order_both_ways() {
     let (a, b) = pair().await;
     for n in 0..2_000u32 {
-        for lane in Lane::ALL {
+        for class in TrafficClass::ALL {
             // Sizes on both sides of every boundary that the encoder knows.
             let bulk = vec![n as u8; [0, 100, 5_000, 16_384, 40_000][n as usize % 5]];
             for (from, to) in [(&a, &b), (&b, &a)] {
                 from.transport
                     .send(
                         to.id,
-                        lane,
+                        class,
                         Frame::new(n.to_le_bytes().to_vec(), bulk.clone()),
                     )
                     .unwrap();
@@ -31,61 +31,70 @@ async fn every_lane_keeps_its_order_both_ways() {
     }
     for (from, to) in [(&a, &b), (&b, &a)] {
         until("all has come", || {
-            to.log.messages().len() == 2_000 * Lane::ALL.len()
+            to.log.messages().len() == 2_000 * TrafficClass::ALL.len()
         })
         .await;
-        for lane in Lane::ALL {
+        for class in TrafficClass::ALL {
             let got: Vec<Frame> = to
                 .log
                 .messages()
                 .into_iter()
-                .filter(|(n, l, _)| *n == from.id && *l == lane)
+                .filter(|(n, l, _)| *n == from.id && *l == class)
                 .map(|(_, _, f)| f)
                 .collect();
             for (n, frame) in got.iter().enumerate() {
-                assert_eq!(frame.head[..], (n as u32).to_le_bytes(), "on {lane:?}");
+                assert_eq!(frame.head[..], (n as u32).to_le_bytes(), "on {class:?}");
                 assert!(
                     frame.bulk.iter().all(|byte| *byte == n as u8),
-                    "on {lane:?}"
+                    "on {class:?}"
                 );
             }
         }
         assert_eq!(
-            Lane::ALL.map(|lane| from.transport.queued_bytes(to.id, lane)),
-            [0; Lane::ALL.len()]
+            TrafficClass::ALL.map(|class| from.transport.queued_bytes(to.id, class)),
+            [0; TrafficClass::ALL.len()]
         );
     }
 }
 
 #[tokio::test]
-async fn what_goes_over_a_lane_is_counted_at_both_ends() {
+async fn what_goes_over_a_class_is_counted_at_both_ends() {
     let (a, b) = pair().await;
     for _ in 0..3 {
         let frame = Frame::new("head", vec![0; 20_000]);
-        a.transport.send(b.id, Lane::Publish, frame).unwrap();
+        a.transport
+            .send(b.id, TrafficClass::Publish, frame)
+            .unwrap();
     }
-    let echo = a.transport.request(b.id, Lane::Control, text("echo"), LONG);
+    let echo = a
+        .transport
+        .request(b.id, TrafficClass::Control, text("echo"), LONG);
     assert_eq!(echo.await, Ok(text("echo")));
     let volume = |frames, frame: Frame| Volume {
         frames,
         bytes: frames * frame.wire_len() as u64,
     };
-    let of_lane = |lane| match lane {
-        Lane::Publish => volume(3, Frame::new("head", vec![0; 20_000])),
-        Lane::Control => volume(1, text("echo")),
-        Lane::Raft | Lane::Delivery | Lane::ShardPulse | Lane::Shard => Volume::default(),
+    let of_class = |class| match class {
+        TrafficClass::Publish => volume(3, Frame::new("head", vec![0; 20_000])),
+        TrafficClass::Control => volume(1, text("echo")),
+        TrafficClass::Raft
+        | TrafficClass::Delivery
+        | TrafficClass::ShardHeartbeat
+        | TrafficClass::Shard => Volume::default(),
     };
-    let lanes = |node: &Node| node.transport.links()[0].lanes;
+    let classes = |node: &Node| node.transport.links()[0].classes;
     until("all is counted", || {
-        let sent = lanes(&a).iter().all(|l| l.sent == of_lane(l.lane));
-        sent && lanes(&b).iter().all(|l| l.received == of_lane(l.lane))
+        let sent = classes(&a).iter().all(|l| l.sent == of_class(l.class));
+        sent && classes(&b).iter().all(|l| l.received == of_class(l.class))
     })
     .await;
     // Only the reply goes the other way.
     until("the reply is counted", || {
-        let back = |lane| if lane == Lane::Control { 1 } else { 0 };
-        let sent = lanes(&b).iter().all(|l| l.sent.frames == back(l.lane));
-        sent && lanes(&a).iter().all(|l| l.received.frames == back(l.lane))
+        let back = |class| if class == TrafficClass::Control { 1 } else { 0 };
+        let sent = classes(&b).iter().all(|l| l.sent.frames == back(l.class));
+        sent && classes(&a)
+            .iter()
+            .all(|l| l.received.frames == back(l.class))
     })
     .await;
 }
@@ -95,9 +104,9 @@ async fn requests_get_their_own_replies() {
     let (a, b) = pair().await;
     let asked = (0..100u32).map(|n| {
         let (from, to) = if n % 2 == 0 { (&a, &b) } else { (&b, &a) };
-        let lane = Lane::ALL[n as usize % Lane::ALL.len()];
+        let class = TrafficClass::ALL[n as usize % TrafficClass::ALL.len()];
         let frame = Frame::new("echo", n.to_le_bytes().to_vec());
-        async move { (n, from.transport.request(to.id, lane, frame, LONG).await) }
+        async move { (n, from.transport.request(to.id, class, frame, LONG).await) }
     });
     for (n, reply) in futures::future::join_all(asked).await {
         assert_eq!(reply.unwrap().bulk[..], n.to_le_bytes());
@@ -110,7 +119,7 @@ async fn a_request_that_nobody_answers_ends_at_once_and_one_kept_at_its_deadline
     let began = Instant::now();
     assert_eq!(
         a.transport
-            .request(b.id, Lane::Control, text("drop"), LONG)
+            .request(b.id, TrafficClass::Control, text("drop"), LONG)
             .await,
         Err(RequestError::Refused)
     );
@@ -119,7 +128,7 @@ async fn a_request_that_nobody_answers_ends_at_once_and_one_kept_at_its_deadline
     let deadline = Duration::from_millis(150);
     assert_eq!(
         a.transport
-            .request(b.id, Lane::Control, text("keep"), deadline)
+            .request(b.id, TrafficClass::Control, text("keep"), deadline)
             .await,
         Err(RequestError::TimedOut)
     );
@@ -129,7 +138,7 @@ async fn a_request_that_nobody_answers_ends_at_once_and_one_kept_at_its_deadline
     late.send(text("late"));
     assert_eq!(
         a.transport
-            .request(b.id, Lane::Control, text("echo"), LONG)
+            .request(b.id, TrafficClass::Control, text("echo"), LONG)
             .await,
         Ok(text("echo"))
     );
@@ -144,8 +153,12 @@ async fn bulk_of_64_mib_arrives_intact() {
         .into();
     let reply = timeout(
         LONG,
-        a.transport
-            .request(b.id, Lane::Publish, Frame::new("echo", bulk.clone()), LONG),
+        a.transport.request(
+            b.id,
+            TrafficClass::Publish,
+            Frame::new("echo", bulk.clone()),
+            LONG,
+        ),
     )
     .await
     .unwrap()
@@ -154,39 +167,39 @@ async fn bulk_of_64_mib_arrives_intact() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_saturated_publish_lane_does_not_delay_the_raft_lane() {
+async fn a_saturated_publish_class_does_not_delay_the_raft_class() {
     let (a, b) = pair().await;
     b.log.discards.store(true, Ordering::Relaxed);
     let (transport, to) = (a.transport.clone(), b.id);
     let flood = tokio::spawn(async move {
         let body = Bytes::from(vec![1u8; 4_096]);
         loop {
-            while transport.queued_bytes(to, Lane::Publish) < 32 << 20 {
+            while transport.queued_bytes(to, TrafficClass::Publish) < 32 << 20 {
                 transport
-                    .send(to, Lane::Publish, Frame::new("flood", body.clone()))
+                    .send(to, TrafficClass::Publish, Frame::new("flood", body.clone()))
                     .unwrap();
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
-    let round_trip = async |lane: Lane| {
+    let round_trip = async |class: TrafficClass| {
         let began = Instant::now();
         a.transport
-            .request(b.id, lane, text("echo"), LONG)
+            .request(b.id, class, text("echo"), LONG)
             .await
             .unwrap();
         began.elapsed()
     };
-    until("the lane is full", || {
-        a.transport.queued_bytes(b.id, Lane::Publish) > 24 << 20
+    until("the class is full", || {
+        a.transport.queued_bytes(b.id, TrafficClass::Publish) > 24 << 20
     })
     .await;
     let (mut raft, mut publish) = (Vec::new(), Vec::new());
     for _ in 0..5 {
-        // At the end of the full lane, as a measure of this machine's pace.
-        publish.push(round_trip(Lane::Publish).await);
+        // At the end of the full class, as a measure of this machine's pace.
+        publish.push(round_trip(TrafficClass::Publish).await);
         for _ in 0..20 {
-            raft.push(round_trip(Lane::Raft).await);
+            raft.push(round_trip(TrafficClass::Raft).await);
         }
     }
     flood.abort();
@@ -194,52 +207,59 @@ async fn a_saturated_publish_lane_does_not_delay_the_raft_lane() {
     raft.sort();
     publish.sort();
     println!(
-        "round trips: Raft lane median {:?}, worst {:?}; full Publish lane {publish:?}",
+        "round trips: Raft class median {:?}, worst {:?}; full Publish class {publish:?}",
         raft[50], raft[99]
     );
     assert!(
         raft[50] * 4 < publish[2],
-        "median of {:?} on the Raft lane, {:?} on the full one",
+        "median of {:?} on the Raft class, {:?} on the full one",
         raft[50],
         publish[2]
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-// The guard is what keeps the lane still; whoever waits for it gives its thread up first.
+// The guard is what keeps the stream still; whoever waits for it gives its thread up first.
 #[allow(clippy::await_holding_lock)]
-async fn a_publish_lane_that_stands_still_does_not_stop_the_others() {
+async fn a_publish_class_that_stands_still_does_not_stop_the_others() {
     let (a, b) = pair().await;
     b.log.discards.store(true, Ordering::Relaxed);
     let closed_gate = b.log.gate.lock();
     let sent = 16 << 20;
     for _ in 0..sent / 65_536 {
         a.transport
-            .send(b.id, Lane::Publish, Frame::new("x", vec![0; 65_536]))
+            .send(
+                b.id,
+                TrafficClass::Publish,
+                Frame::new("x", vec![0; 65_536]),
+            )
             .unwrap();
     }
     // The window is 2 MiB, and what QUIC has taken is counted in writes of 256 KiB.
     until("the window is full", || {
-        a.transport.queued_bytes(b.id, Lane::Publish) < sent - (3 << 19)
+        a.transport.queued_bytes(b.id, TrafficClass::Publish) < sent - (3 << 19)
     })
     .await;
-    for lane in Lane::ALL.into_iter().filter(|lane| *lane != Lane::Publish) {
+    for class in TrafficClass::ALL
+        .into_iter()
+        .filter(|class| *class != TrafficClass::Publish)
+    {
         for _ in 0..3 {
             let bulk = Frame::new("echo", vec![0; 1 << 20]);
             assert_eq!(
-                a.transport.request(b.id, lane, bulk.clone(), LONG).await,
+                a.transport.request(b.id, class, bulk.clone(), LONG).await,
                 Ok(bulk),
-                "on {lane:?}"
+                "on {class:?}"
             );
         }
     }
     assert!(
-        a.transport.queued_bytes(b.id, Lane::Publish) > sent / 2,
+        a.transport.queued_bytes(b.id, TrafficClass::Publish) > sent / 2,
         "it must have stood still all the time"
     );
     drop(closed_gate);
     until("it moves on", || {
-        a.transport.queued_bytes(b.id, Lane::Publish) == 0
+        a.transport.queued_bytes(b.id, TrafficClass::Publish) == 0
     })
     .await;
 }
@@ -252,46 +272,51 @@ async fn a_node_reaches_itself_in_order() {
         node.transport
             .send(
                 node.id,
-                Lane::ALL[n as usize % Lane::ALL.len()],
+                TrafficClass::ALL[n as usize % TrafficClass::ALL.len()],
                 Frame::of_head(n.to_le_bytes().to_vec()),
             )
             .unwrap();
     }
     until("all has come", || node.log.messages().len() == 1_000).await;
-    for lane in Lane::ALL {
+    for class in TrafficClass::ALL {
         let got: Vec<u32> = node
             .log
             .messages()
             .iter()
-            .filter(|(_, l, _)| *l == lane)
+            .filter(|(_, l, _)| *l == class)
             .map(|(_, _, f)| u32::from_le_bytes(f.head[..].try_into().unwrap()))
             .collect();
         assert!(
-            got.len() >= 1_000 / Lane::ALL.len() && got.is_sorted(),
-            "on {lane:?}: {got:?}"
+            got.len() >= 1_000 / TrafficClass::ALL.len() && got.is_sorted(),
+            "on {class:?}: {got:?}"
         );
     }
     assert_eq!(
         node.transport
-            .request(node.id, Lane::Raft, text("echo"), LONG)
+            .request(node.id, TrafficClass::Raft, text("echo"), LONG)
             .await,
         Ok(text("echo"))
     );
     assert_eq!(
         node.transport
-            .request(node.id, Lane::Raft, text("drop"), LONG)
+            .request(node.id, TrafficClass::Raft, text("drop"), LONG)
             .await,
         Err(RequestError::Refused)
     );
     assert_eq!(
         node.transport
-            .request(node.id, Lane::Raft, text("keep"), Duration::from_millis(50))
+            .request(
+                node.id,
+                TrafficClass::Raft,
+                text("keep"),
+                Duration::from_millis(50)
+            )
             .await,
         Err(RequestError::TimedOut)
     );
     node.transport.shutdown().await;
     assert_eq!(
-        node.transport.send(node.id, Lane::Raft, text("x")),
+        node.transport.send(node.id, TrafficClass::Raft, text("x")),
         Err(Unreachable::NoLink { node: node.id })
     );
 }
@@ -311,7 +336,8 @@ async fn frames_over_the_limit_are_refused_by_the_sender() {
     let limit = 2_000;
     for to in [b.id, a.id] {
         assert_eq!(
-            a.transport.send(to, Lane::Publish, too_large.clone()),
+            a.transport
+                .send(to, TrafficClass::Publish, too_large.clone()),
             Err(Unreachable::TooLarge {
                 node: to,
                 bytes: 2_001,
@@ -323,7 +349,7 @@ async fn frames_over_the_limit_are_refused_by_the_sender() {
         a.transport
             .request(
                 b.id,
-                Lane::Publish,
+                TrafficClass::Publish,
                 Frame::new("echo", vec![0; 1_979]),
                 LONG
             )
@@ -335,12 +361,12 @@ async fn frames_over_the_limit_are_refused_by_the_sender() {
     );
     assert_eq!(
         a.transport
-            .request(b.id, Lane::Publish, too_large, LONG)
+            .request(b.id, TrafficClass::Publish, too_large, LONG)
             .await,
         Err(RequestError::Unreachable)
     );
     assert_eq!(
-        a.transport.send(NodeId(99), Lane::Raft, text("x")),
+        a.transport.send(NodeId(99), TrafficClass::Raft, text("x")),
         Err(Unreachable::NoLink { node: NodeId(99) })
     );
 }
@@ -357,7 +383,7 @@ async fn a_frame_over_the_receivers_limit_ends_the_link_with_a_reason() {
         b.transport
             .request(
                 a.id,
-                Lane::Control,
+                TrafficClass::Control,
                 Frame::new("echo", vec![0; 3_000]),
                 LONG
             )
@@ -378,10 +404,11 @@ async fn a_peer_that_takes_nothing_in_loses_its_link() {
     until("both are linked", || a.is_linked(&b) && b.is_linked(&a)).await;
     // Nothing runs between these sends, so nothing is written.
     let error = loop {
-        if let Err(error) =
-            b.transport
-                .send(a.id, Lane::Delivery, Frame::new("x", vec![0; 100_000]))
-        {
+        if let Err(error) = b.transport.send(
+            a.id,
+            TrafficClass::Delivery,
+            Frame::new("x", vec![0; 100_000]),
+        ) {
             break error;
         }
     };

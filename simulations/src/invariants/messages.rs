@@ -6,7 +6,7 @@
 //! Queues in a node's memory go with the node: of them, order counts in calm only, and nothing is lost that need not be.
 
 use super::matches;
-use super::stakes::{Stake, Stakes};
+use super::no_ack_losses::{Stake, Stakes};
 use crate::message::MessageId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

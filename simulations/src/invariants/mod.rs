@@ -15,10 +15,10 @@ mod levels;
 mod memory;
 mod messages;
 mod moves;
+mod no_ack_losses;
 mod patterns;
 mod rules;
 mod space;
-mod stakes;
 
 pub use declares::{Declares, Fact};
 pub use digests::Digests;
@@ -33,10 +33,10 @@ pub use memory::Memory;
 pub use messages::{Delivery, Messages};
 pub use moves::Moves;
 pub(crate) use moves::Seen as SeenShard;
+pub use no_ack_losses::Stake;
 pub use patterns::matches;
 pub use rules::Rules;
 pub use space::Space;
-pub use stakes::Stake;
 
 /// Names of all invariants, and what they say.
 pub const ALL: [(&str, &str); 21] = [

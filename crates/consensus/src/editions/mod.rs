@@ -1,7 +1,7 @@
 //! Whether a node's data is the newest that it had.
 //!
 //! Somebody may put an older copy of a node's data back: a backup, a snapshot of a volume or of a
-//! virtual machine. The node has forgotten then what it has voted and confirmed since, and others
+//! virtual machine. The node has forgotten then what it has voted and acknowledged since, and others
 //! count on that. Nothing in the copy shows it, but the others know:
 //! - While a node writes entries or votes, of whatever group, it counts **editions** of its data:
 //!   at once when it begins to, then twice a second at most. It stores the number, tells the others
@@ -349,7 +349,7 @@ impl Editions {
     /// Waits for the others' word; then counts editions for as long as this node takes part. `tell`
     /// is called when there is something to tell the others, `keeps` says of which nodes something
     /// is to be remembered.
-    pub(crate) async fn keep(&self, tell: impl Fn(), keeps: impl Fn(NodeId) -> bool) {
+    pub(crate) async fn exchange(&self, tell: impl Fn(), keeps: impl Fn(NodeId) -> bool) {
         if self.inner.unwitnessed.load(Ordering::Acquire) {
             return;
         }

@@ -35,7 +35,7 @@ impl Group {
         if *superseded.borrow() != mine {
             return Err(self.given_up());
         }
-        let Some(term) = self.voice.leading() else {
+        let Some(term) = self.feed.leading() else {
             return Err(self.not_leading());
         };
         let known: BTreeSet<NodeId> = self.with_metrics(|now| {
@@ -103,7 +103,7 @@ impl Group {
             let last = self.with_metrics(|now| now.last_log_index);
             let left = until.saturating_duration_since(Instant::now());
             let caught_up = self.until(left, |now| {
-                let gone = self.voice.leading() != Some(term);
+                let gone = self.feed.leading() != Some(term);
                 let grown = now
                     .last_log_index
                     .unwrap_or(0)

@@ -49,7 +49,7 @@ impl ShardsConfig {
         }
         let raft = openraft::Config {
             cluster_name: format!("shard {}", shard.0),
-            // Heartbeats of all groups go together, see `super::pulse`. openraft looks at its election timers every fifth of this, which is most of
+            // Heartbeats of all groups go together, see `super::heartbeats`. openraft looks at its election timers every fifth of this, which is most of
             // what a cluster costs that does nothing; with that fifth it must be shorter than the least election timeout.
             enable_heartbeat: false,
             heartbeat_interval: millis(self.lease * 2 / 5),

@@ -1,6 +1,6 @@
 //! One shard's group on this node: its parts, its tasks, its end.
 //!
-//! Tasks: `follow` hears of leadership (woken by changes of vote, leader or membership, never by entries), `keep_released` takes
+//! Tasks: `follow` hears of leadership (woken by changes of vote, leader or membership, never by entries), `purge_released` takes
 //! checkpoints and purges when asked to. What openraft runs comes on top.
 
 use std::future::Future;
@@ -20,17 +20,17 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
-use warren_transport::Lane;
+use warren_transport::TrafficClass;
 
 use super::ballot::Ballot;
 use super::config::{ShardOpenError, ShardsConfig};
+use super::heartbeats::Silence;
 use super::incoming::Incoming;
 use super::leadership::Trail;
 use super::machine::ShardMachine;
-use super::pulse::Silence;
 use super::replica::Replica;
+use super::replica_feed::{Position, ReplicaFeed};
 use super::status::{ReplicaStatus, ShardStatus};
-use super::voice::{Position, Voice};
 use crate::editions::Editions;
 use crate::following::Following;
 use crate::in_order::{self, Line};
@@ -55,7 +55,7 @@ pub(crate) struct Group {
     pub(super) config: Arc<ShardsConfig>,
     editions: Editions,
     pub(super) raft: ShardRaft,
-    pub(super) voice: Arc<Voice>,
+    pub(super) feed: Arc<ReplicaFeed>,
     metrics: WatchReceiverOf<Types, Metrics>,
     log: Log,
     pub(super) following: Arc<Following>,
@@ -76,7 +76,7 @@ pub(crate) struct Group {
     stopped: AtomicBool,
     /// openraft has stopped, by itself or not.
     pub(super) ended: AtomicBool,
-    /// Before its last end this process may have confirmed a leader, who counts on it for a lease: no votes until then.
+    /// Before its last end this process may have backed a leader, who counts on it for a lease: no votes until then.
     pub(super) votes_from: Instant,
     pub(super) ballot: Mutex<Ballot>,
     /// See [`Log::had`].
@@ -127,8 +127,8 @@ impl Group {
             }
         };
         let applied = position.applied;
-        let voice = Arc::new(Voice::new(config.node, replica, position));
-        let gate: Arc<Voice> = Arc::clone(&voice);
+        let feed = Arc::new(ReplicaFeed::new(config.node, replica, position));
+        let gate: Arc<ReplicaFeed> = Arc::clone(&feed);
         let following = Arc::new(Following::new(config.lease));
         let log = Log::of_shard(storage.log(), shard, gate, Arc::clone(&following))
             .await
@@ -150,7 +150,7 @@ impl Group {
                 .await
                 .map_err(|e| malformed(e.to_string()))?;
         }
-        let machine = ShardMachine::new(Arc::clone(&voice));
+        let machine = ShardMachine::new(Arc::clone(&feed));
         let running = machine.running();
         let network = Network {
             wire,
@@ -185,7 +185,7 @@ impl Group {
             editions,
             metrics: raft.metrics(),
             raft,
-            voice,
+            feed,
             log,
             following,
             proposals: Arc::default(),
@@ -224,7 +224,7 @@ impl Group {
             if !group.editions.takes_part().await {
                 return;
             }
-            // Where nobody else votes, there is nobody either whose leadership an earlier process of this node may have confirmed.
+            // Where nobody else votes, there is nobody either whose leadership an earlier process of this node may have backed.
             let wait = group.votes_from.saturating_duration_since(Instant::now());
             let is_alone = group.until(wait, Group::is_only_voter).await;
             let elected = match is_alone {
@@ -238,7 +238,7 @@ impl Group {
             group.raft.runtime_config().elect(true);
         }));
         let group = Arc::clone(self);
-        tasks.push(self.spawn(async move { group.keep_released().await }));
+        tasks.push(self.spawn(async move { group.purge_released().await }));
     }
 
     /// Starts a task on the groups' runtime, in which openraft may be called.
@@ -260,26 +260,26 @@ impl Group {
 
     /// Hands an entry to openraft within the call; only while its queue is full, a task waits for room, and what comes meanwhile stays behind.
     pub(crate) fn propose(self: &Arc<Self>, term: u64, payload: Bytes) -> bool {
-        if self.voice.leading() != Some(term) {
+        if self.feed.leading() != Some(term) {
             return false;
         }
         let leader = LeaderId {
             term,
             node_id: self.me(),
         };
-        let voice = Arc::clone(&self.voice);
+        let feed = Arc::clone(&self.feed);
         let then = Then::new(move |result: crate::raft::WriteResult| {
             if let Err(error) = result {
                 tracing::debug!(term, %error, "an entry was not taken");
-                voice.fence(term);
+                feed.fence(term);
             }
         });
-        let (raft, voice) = (self.raft.clone(), Arc::clone(&self.voice));
+        let (raft, feed) = (self.raft.clone(), Arc::clone(&self.feed));
         let write = async move {
             let write = raft.write(Payload::new(payload)).with_leader(leader);
             let sent = write.responder(then).await;
             if sent.is_err() {
-                voice.fence(term);
+                feed.fence(term);
             }
             sent.is_ok()
         };
@@ -327,13 +327,13 @@ impl Group {
     }
 
     /// Takes checkpoints and purges as the replica releases entries, until openraft stops.
-    async fn keep_released(self: Arc<Self>) {
+    async fn purge_released(self: Arc<Self>) {
         let mut snapshots = self.raft.watch_snapshot_progress();
         loop {
             self.release.notified().await;
             let below = self.released_below.load(Ordering::Acquire);
             // Whatever the replica had been given when it released the entries, it has given up their being needed.
-            let (applied, _) = self.voice.progress();
+            let (applied, _) = self.feed.progress();
             let Some(applied) = applied else { continue };
             loop {
                 let covers = |last: &Option<LogId>| last.is_some_and(|last| last.index >= applied);
@@ -383,8 +383,8 @@ impl Group {
     }
 
     /// Whether this node leads and a majority has said so within the last `lease`.
-    pub(crate) fn confirmed_within(&self, lease: Duration) -> bool {
-        if self.voice.leading().is_none() {
+    pub(crate) fn backed_within(&self, lease: Duration) -> bool {
+        if self.feed.leading().is_none() {
             return false;
         }
         self.with_metrics(|now| {
@@ -403,17 +403,14 @@ impl Group {
     }
 
     pub(crate) fn status(&self) -> ShardStatus {
-        let (applied, checkpointed) = self.voice.progress();
+        let (applied, checkpointed) = self.feed.progress();
         self.with_metrics(|now| ShardStatus {
             shard: self.shard,
             leader: now.current_leader,
-            leading: self.voice.leading(),
+            leading: self.feed.leading(),
             term: now.current_term,
             last_log: now.last_log_index,
-            last_log_before: self
-                .voice
-                .leading()
-                .and_then(|_| self.trail.lock().before()),
+            last_log_before: self.feed.leading().and_then(|_| self.trail.lock().before()),
             committed: now.cluster_committed.map(|id| id.index),
             applied,
             checkpointed,
@@ -447,7 +444,7 @@ impl Group {
             drop(task.await);
         }
         let term = self.with_metrics(|now| now.current_term);
-        self.voice.heard(None, term, None);
+        self.feed.heard(None, term, None);
         let raft = self.raft.clone();
         if self
             .spawn(async move { raft.shutdown().await })
@@ -464,7 +461,7 @@ impl Group {
     /// Removes the state and the log of a group that has stopped.
     pub(crate) async fn clear(&self) -> std::io::Result<()> {
         let through = self.log.begin_clearing().await?;
-        let forgotten = self.voice.forget().await;
+        let forgotten = self.feed.forget().await;
         forgotten.map_err(std::io::Error::other)?;
         self.log.finish_clearing(through).await
     }
@@ -495,9 +492,9 @@ fn membership(members: &[NodeId]) -> Result<Membership, String> {
 fn route(shard: ShardId, config: &ShardsConfig) -> Route {
     Route {
         group: Address::Shard(shard),
-        pulse: Lane::ShardPulse,
-        appends: Lane::Shard,
-        snapshots: Lane::Shard,
+        heartbeats: TrafficClass::ShardHeartbeat,
+        appends: TrafficClass::Shard,
+        snapshots: TrafficClass::Shard,
         appends_max: APPENDS_MAX,
         append_bytes_max: APPEND_BYTES_MAX,
         deadline: config.lease,

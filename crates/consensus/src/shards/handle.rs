@@ -13,11 +13,11 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use warren_model::{NodeId, ShardId};
 use warren_storage::{Storage, StorageError};
-use warren_transport::{Frame, Lane, ReplyTo, Transport};
+use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
 
 use super::config::{ChangeError, ShardOpenError, ShardsConfig};
 use super::group::{Group, Opening};
-use super::pulse;
+use super::heartbeats;
 use super::replica::Replica;
 use super::serve;
 use super::status::ShardStatus;
@@ -95,7 +95,7 @@ impl Shards {
         for group in groups.values() {
             group.run();
         }
-        drop(inner.runtime.spawn(pulse::beat(
+        drop(inner.runtime.spawn(heartbeats::beat(
             Arc::downgrade(&inner.groups),
             inner.config.heartbeat,
         )));
@@ -221,12 +221,12 @@ impl Shards {
         }
     }
 
-    /// Whether this node leads the shard and a majority has confirmed so within the last `lease`. As long as `lease` is no longer
+    /// Whether this node leads the shard and a majority has backed it within the last `lease`. As long as `lease` is no longer
     /// than [`ShardsConfig::lease`], nobody else can have been elected.
     #[must_use]
-    pub fn confirmed_within(&self, shard: ShardId, lease: Duration) -> bool {
+    pub fn backed_within(&self, shard: ShardId, lease: Duration) -> bool {
         self.group(shard)
-            .is_some_and(|group| group.confirmed_within(lease))
+            .is_some_and(|group| group.backed_within(lease))
     }
 
     /// What can be told of a shard's group now; None if it does not run here.
@@ -316,7 +316,7 @@ impl Shards {
         }
     }
 
-    /// Stops a shard's group on this node, and leaves all that is stored: others count on what this replica has confirmed and voted for, so it must not begin anew. It
+    /// Stops a shard's group on this node, and leaves all that is stored: others count on what this replica has acknowledged and voted for, so it must not begin anew. It
     /// stays in its place and takes part in nothing: [`Self::open`] changes nothing until the node is started again.
     pub async fn halt(&self, shard: ShardId) {
         let busy = self.busy(shard);
@@ -326,22 +326,22 @@ impl Shards {
         }
     }
 
-    /// A one-way message on one of the shards' lanes. There are none in this version.
-    pub fn on_message(&self, from: NodeId, lane: Lane, frame: Frame) {
-        tracing::warn!(%from, ?lane, ?frame, "an unknown message for a shard came");
+    /// A one-way message on one of the shards' classes. There are none in this version.
+    pub fn on_message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
+        tracing::warn!(%from, ?class, ?frame, "an unknown message for a shard came");
     }
 
-    /// A request on one of the shards' lanes ([`Lane::Shard`], [`Lane::ShardPulse`]).
-    pub fn on_request(&self, from: NodeId, lane: Lane, frame: Frame, reply: ReplyTo) {
-        self.serve(from, lane, frame, Answer::Transport(reply));
+    /// A request on one of the shards' classes ([`TrafficClass::Shard`], [`TrafficClass::ShardHeartbeat`]).
+    pub fn on_request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
+        self.serve(from, class, frame, Answer::Transport(reply));
     }
 
-    pub(crate) fn serve(&self, from: NodeId, lane: Lane, frame: Frame, answer: Answer) {
+    pub(crate) fn serve(&self, from: NodeId, class: TrafficClass, frame: Frame, answer: Answer) {
         // Weakly: the groups hold what the request may wait in.
         let groups = Arc::downgrade(&self.inner.groups);
         self.inner.editions.enter(from, move || {
             let find = |shard| groups.upgrade()?.read().get(&shard).cloned();
-            serve::request(find, from, lane, frame, answer);
+            serve::request(find, from, class, frame, answer);
         });
     }
 

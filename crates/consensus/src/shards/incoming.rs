@@ -91,7 +91,7 @@ impl Group {
             let taken = unpack_records(part.bulk.clone(), &mut records)
                 .and_then(|()| Incoming::take(&mut incoming, &part));
             match taken {
-                Ok(()) => self.voice.stage(records, part.number == 0),
+                Ok(()) => self.feed.stage(records, part.number == 0),
                 Err(error) => return answer.send(&Reply::Failed(error.to_string())),
             }
         };

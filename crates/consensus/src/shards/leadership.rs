@@ -79,9 +79,9 @@ impl Group {
                     !removed,
                 )
             };
-            self.voice.heard(elected, term, leader);
+            self.feed.heard(elected, term, leader);
             if let Some(term) = elected
-                && (self.voice.is_fenced(term) || !is_member)
+                && (self.feed.is_fenced(term) || !is_member)
                 && self.handing.fetch_max(term, Ordering::AcqRel) < term
             {
                 let group = Arc::clone(&self);
@@ -89,13 +89,13 @@ impl Group {
             }
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { break },
-                () = self.voice.deposed.notified() => {}
+                () = self.feed.deposed.notified() => {}
             }
         }
         self.ended.store(true, Ordering::Release);
         let (term, failure) =
             self.with_metrics(|now| (now.current_term, now.running_state.clone().err()));
-        self.voice.heard(None, term, None);
+        self.feed.heard(None, term, None);
         if let Some(failure) = failure.filter(|_| !self.is_stopped()) {
             tracing::error!(shard = self.shard.0, %failure, "the group of a shard has stopped on this node");
         }
@@ -103,7 +103,7 @@ impl Group {
 
     /// Leads no more in this term, and does what can be done for another to lead: that one first, the most advanced later.
     async fn hand_over(&self, term: u64, mut to: Option<NodeId>) {
-        self.voice.fence(term);
+        self.feed.fence(term);
         let patience = self.config.lease * 3;
         while self.with_metrics(|now| elected(now, self.me())) == Some(term) {
             let Some(next) = to.take().or_else(|| self.most_advanced()) else {
@@ -170,7 +170,7 @@ impl Group {
             let votes = now.membership_config.voter_ids().any(|voter| voter == to);
             (elected(now, self.me()), votes)
         });
-        let Some(term) = term.filter(|term| self.voice.leading() == Some(*term)) else {
+        let Some(term) = term.filter(|term| self.feed.leading() == Some(*term)) else {
             return Err(self.not_leading());
         };
         if !votes {
@@ -196,8 +196,8 @@ impl Group {
         // Elections that follow if it does not come to lead at once.
         let waited = CATCH_UP + self.config.lease * 10;
         let leader = self.until(waited, |now| {
-            let settled = now.current_term > term && elected(now, self.me()) != Some(term);
-            now.current_leader.filter(|_| settled)
+            let is_over = now.current_term > term && elected(now, self.me()) != Some(term);
+            now.current_leader.filter(|_| is_over)
         });
         match leader.await {
             Some(leader) if leader == to => Ok(()),

@@ -17,7 +17,7 @@ use warren_model::NodeId;
 use warren_storage::StorageError;
 
 use super::replica::Committed;
-use super::voice::Voice;
+use super::replica_feed::ReplicaFeed;
 use crate::entry::{Applied, Malformed};
 use crate::machine::SnapshotData;
 use crate::raft::{EntryPayload, LogId, Member, SnapshotMeta, StoredMembership, Types};
@@ -30,15 +30,15 @@ type TypedSnapshot = Snapshot<CommittedLeaderIdOf<Types>, NodeId, Member, Snapsh
 /// The state machine of one shard.
 #[derive(Clone)]
 pub(crate) struct ShardMachine {
-    voice: Arc<Voice>,
+    feed: Arc<ReplicaFeed>,
     /// Nothing is sent while openraft is built: a snapshot is only asked for by its position then.
     running: Arc<AtomicBool>,
 }
 
 impl ShardMachine {
-    pub(crate) fn new(voice: Arc<Voice>) -> Self {
+    pub(crate) fn new(feed: Arc<ReplicaFeed>) -> Self {
         Self {
-            voice,
+            feed,
             running: Arc::default(),
         }
     }
@@ -77,10 +77,10 @@ impl Gathered {
         });
     }
 
-    fn give(&mut self, voice: &Voice) {
+    fn give(&mut self, feed: &ReplicaFeed) {
         let gathered = std::mem::take(self);
         if let Some(last) = gathered.last {
-            voice.apply(gathered.entries, last, gathered.membership);
+            feed.apply(gathered.entries, last, gathered.membership);
         }
     }
 }
@@ -90,7 +90,7 @@ impl RaftStateMachine<Types> for ShardMachine {
     type SnapshotBuilder = CheckpointBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        let position = self.voice.position();
+        let position = self.feed.position();
         Ok((position.applied, position.membership))
     }
 
@@ -102,20 +102,20 @@ impl RaftStateMachine<Types> for ShardMachine {
         while let Some((entry, responder)) = entries.try_next().await? {
             gathered.take(entry.log_id, entry.payload);
             if gathered.bytes >= GIVE_BYTES {
-                gathered.give(&self.voice);
+                gathered.give(&self.feed);
             }
             if let Some(responder) = responder {
                 responder.send(Applied::default());
             }
         }
-        gathered.give(&self.voice);
+        gathered.give(&self.feed);
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
         CheckpointBuilder {
-            voice: Arc::clone(&self.voice),
-            begun: Some(Mutex::new(self.voice.checkpoint())),
+            feed: Arc::clone(&self.feed),
+            begun: Some(Mutex::new(self.feed.checkpoint())),
         }
     }
 
@@ -132,14 +132,14 @@ impl RaftStateMachine<Types> for ShardMachine {
                 return Err(Malformed::new("snapshot", "it was not staged").io());
             }
         }
-        let installed = self.voice.install(meta).map_err(Malformed::io)?;
+        let installed = self.feed.install(meta).map_err(Malformed::io)?;
         installed.await.map_err(io::Error::other)?;
-        self.voice.checkpointed(meta.last_log_id);
+        self.feed.checkpointed(meta.last_log_id);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<TypedSnapshot>, io::Error> {
-        let position = self.voice.position();
+        let position = self.feed.position();
         if position.applied.is_none() {
             return Ok(None);
         }
@@ -149,7 +149,7 @@ impl RaftStateMachine<Types> for ShardMachine {
                 snapshot: SnapshotData::Durable,
             }));
         }
-        let (meta, view) = self.voice.view();
+        let (meta, view) = self.feed.view();
         Ok(Some(Snapshot {
             meta,
             snapshot: SnapshotData::Coming(view),
@@ -161,7 +161,7 @@ type Begun = Result<(SnapshotMeta, BoxFuture<'static, Result<(), StorageError>>)
 
 /// Waits for a checkpoint that has begun.
 pub(crate) struct CheckpointBuilder {
-    voice: Arc<Voice>,
+    feed: Arc<ReplicaFeed>,
     /// In a lock only because openraft wants to share what it never does.
     begun: Option<Mutex<Begun>>,
 }
@@ -175,7 +175,7 @@ impl RaftSnapshotBuilder<Types> for CheckpointBuilder {
         };
         let (meta, durable) = begun.into_inner().map_err(Malformed::io)?;
         durable.await.map_err(io::Error::other)?;
-        self.voice.checkpointed(meta.last_log_id);
+        self.feed.checkpointed(meta.last_log_id);
         Ok(Snapshot {
             meta,
             snapshot: SnapshotData::Durable,

@@ -3,7 +3,7 @@
 //! # Flow
 //! [`Shards::open`] runs a group on this node over the node's log, with the [`Replica`] that keeps the shard's state. The
 //! replica hears [`Leadership::Leading`] on one node; its owner proposes entries there ([`Shards::propose`]), openraft
-//! replicates them on the transport's Shard lane, and every replica is given them when they are committed (`machine`).
+//! replicates them on the transport's Shard class, and every replica is given them when they are committed (`machine`).
 //!
 //! # Invariants
 //! - All replicas of a shard are given the same entries in the same order, each once, or a view that stands for them.
@@ -20,16 +20,16 @@ mod change;
 mod config;
 mod group;
 mod handle;
+mod heartbeats;
 mod incoming;
 mod leadership;
 mod machine;
-mod pulse;
 mod replica;
+mod replica_feed;
 mod serve;
 mod status;
 #[cfg(test)]
 mod tests;
-mod voice;
 
 pub use config::{ChangeError, ShardOpenError, ShardsConfig};
 pub use handle::Shards;

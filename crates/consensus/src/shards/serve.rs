@@ -9,7 +9,7 @@ use bytes::Bytes;
 use openraft::ServerState;
 use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
-use warren_transport::{Frame, Lane};
+use warren_transport::{Frame, TrafficClass};
 
 use super::group::Group;
 use super::incoming::Part;
@@ -25,14 +25,14 @@ use crate::wire::{
 pub(crate) fn request(
     find: impl FnOnce(ShardId) -> Option<Arc<Group>>,
     from: NodeId,
-    lane: Lane,
+    class: TrafficClass,
     frame: Frame,
     answer: Answer,
 ) {
     let (shard, form, request) = match Address::of_shard(&frame.head) {
         Ok(read) => read,
         Err(error) => {
-            tracing::warn!(%from, ?lane, %error, "a request to a shard cannot be read");
+            tracing::warn!(%from, ?class, %error, "a request to a shard cannot be read");
             return answer.send(&Reply::Failed(error.to_string()));
         }
     };

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use warren_model::{Incarnation, Level, NodeId};
-use warren_transport::{Frame, Hello, Lane, PeerAddress, RequestError};
+use warren_transport::{Frame, Hello, PeerAddress, RequestError, TrafficClass};
 
 use crate::Metadata;
 use crate::wire::{Answer, Wire};
@@ -33,7 +33,7 @@ struct State {
     /// Pairs that are linked, with the number of the link.
     links: BTreeMap<(NodeId, NodeId), u64>,
     links_made: u64,
-    /// One queue a direction and lane, so that each is ordered.
+    /// One queue a direction and class, so that each is ordered.
     queues: BTreeMap<(NodeId, NodeId, u8), Queue>,
     /// Added to the latency of what this node gets.
     slow: BTreeMap<NodeId, Duration>,
@@ -46,8 +46,8 @@ struct Peer {
 }
 
 enum Delivery {
-    Message(Lane, Frame),
-    Request(Lane, Frame, oneshot::Sender<Frame>),
+    Message(TrafficClass, Frame),
+    Request(TrafficClass, Frame, oneshot::Sender<Frame>),
 }
 
 fn pair(a: NodeId, b: NodeId) -> (NodeId, NodeId) {
@@ -195,13 +195,13 @@ impl Net {
         }
     }
 
-    fn post(self: &Arc<Self>, from: NodeId, to: NodeId, lane: Lane, delivery: Delivery) {
+    fn post(self: &Arc<Self>, from: NodeId, to: NodeId, class: TrafficClass, delivery: Delivery) {
         let mut state = self.state.lock();
         let Some(link) = state.links.get(&pair(from, to)).copied() else {
             return;
         };
         let latency = LATENCY + state.slow.get(&to).copied().unwrap_or_default();
-        let number = if lane == Lane::Raft { 0 } else { 1 };
+        let number = if class == TrafficClass::Raft { 0 } else { 1 };
         let net = Arc::clone(self);
         let queue = state.queues.entry((from, to, number)).or_insert_with(|| {
             let (queue, mut deliveries) = mpsc::unbounded_channel();
@@ -234,8 +234,8 @@ impl Net {
             return;
         };
         match delivery {
-            Delivery::Message(lane, frame) => metadata.on_message(from, lane, frame),
-            Delivery::Request(lane, frame, reply) => {
+            Delivery::Message(class, frame) => metadata.on_message(from, class, frame),
+            Delivery::Request(class, frame, reply) => {
                 let net = Arc::clone(self);
                 let runtime = tokio::runtime::Handle::current();
                 let answer = Answer::Call(Box::new(move |frame| {
@@ -254,7 +254,7 @@ impl Net {
                         }
                     }));
                 }));
-                metadata.serve(from, lane, frame, answer);
+                metadata.serve(from, class, frame, answer);
             }
         }
     }
@@ -266,15 +266,15 @@ struct End {
 }
 
 impl Wire for End {
-    fn send(&self, to: NodeId, lane: Lane, frame: Frame) {
+    fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) {
         self.net
-            .post(self.me, to, lane, Delivery::Message(lane, frame));
+            .post(self.me, to, class, Delivery::Message(class, frame));
     }
 
     fn request(
         &self,
         to: NodeId,
-        lane: Lane,
+        class: TrafficClass,
         frame: Frame,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
@@ -285,7 +285,7 @@ impl Wire for End {
         }
         let (net, me) = (Arc::clone(&self.net), self.me);
         Box::pin(async move {
-            net.post(me, to, lane, Delivery::Request(lane, frame, reply));
+            net.post(me, to, class, Delivery::Request(class, frame, reply));
             let lost = async {
                 while net.state.lock().links.get(&pair(me, to)).copied() == link {
                     tokio::time::sleep(Duration::from_millis(20)).await;

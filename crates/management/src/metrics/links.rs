@@ -2,7 +2,7 @@
 
 use super::Family;
 use crate::exposition::Exposition;
-use warren_node::{LaneTraffic, LinkStatus, Node};
+use warren_node::{ClassTraffic, LinkStatus, Node};
 
 pub(super) fn write(out: &mut Exposition, node: &Node) {
     let links = node.links();
@@ -56,39 +56,42 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
             out.sample(name, &[("peer", &link.peer)], of(link));
         }
     }
-    lanes(out, &links);
+    classes(out, &links);
 }
 
 /// What went over each link by class of traffic.
-fn lanes(out: &mut Exposition, links: &[LinkStatus]) {
-    let families: [Family<LaneTraffic, u64>; 4] = [
+fn classes(out: &mut Exposition, links: &[LinkStatus]) {
+    let families: [Family<ClassTraffic, u64>; 4] = [
         (
             "warren_link_received_frames_total",
             "Frames from the peer, by class of traffic",
-            |lane| lane.received.frames,
+            |class| class.received.frames,
         ),
         (
             "warren_link_received_bytes_total",
             "Bytes of those frames",
-            |lane| lane.received.bytes,
+            |class| class.received.bytes,
         ),
         (
             "warren_link_sent_frames_total",
             "Frames to the peer, by class of traffic",
-            |lane| lane.sent.frames,
+            |class| class.sent.frames,
         ),
         (
             "warren_link_sent_bytes_total",
             "Bytes of those frames",
-            |lane| lane.sent.bytes,
+            |class| class.sent.bytes,
         ),
     ];
     for (name, help, of) in families {
         out.family(name, "counter", help);
         for link in links {
-            for lane in &link.lanes {
-                let labels = [("peer", link.peer.as_str()), ("class", lane.lane.name())];
-                out.sample(name, &labels, of(lane));
+            for traffic in &link.classes {
+                let labels = [
+                    ("peer", link.peer.as_str()),
+                    ("class", traffic.class.name()),
+                ];
+                out.sample(name, &labels, of(traffic));
             }
         }
     }

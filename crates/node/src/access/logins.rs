@@ -64,21 +64,21 @@ pub(crate) enum Begun {
 pub(crate) struct Check {
     user: String,
     password: Vec<u8>,
-    held: Held,
+    expected: Expected,
     entry: [u8; 32],
     source: Source,
 }
 
-/// What a password is held against.
+/// What a password is compared with.
 #[derive(Clone)]
-enum Held {
+enum Expected {
     /// The user's stored hash.
     Hash(PasswordHashing, Vec<u8>),
     /// Nobody gets in with any password, and why.
     Nothing(String),
 }
 
-impl Held {
+impl Expected {
     fn hash(&self) -> &[u8] {
         match self {
             Self::Hash(_, hash) => hash,
@@ -186,13 +186,19 @@ impl Node {
     /// Begins a login.
     pub(crate) fn begin_login(&self, user: &[u8], password: &[u8], peer: IpAddr) -> Begun {
         let (logins, now) = (self.logins(), Instant::now());
-        let held = self.held_against(user, password, peer);
+        let expected = self.expected_of(user, password, peer);
         let name = String::from_utf8_lossy(user).into_owned();
-        if self.hashes_quickly() && !matches!(held, Held::Hash(PasswordHashing::Argon2id, _)) {
-            let is_right = matches!(&held, Held::Hash(hashing, hash) if verify_password(*hashing, hash, password));
-            return Begun::Done(is_right.then_some(()).ok_or_else(|| held.refusal(&name)));
+        if self.hashes_quickly()
+            && !matches!(expected, Expected::Hash(PasswordHashing::Argon2id, _))
+        {
+            let is_right = matches!(&expected, Expected::Hash(hashing, hash) if verify_password(*hashing, hash, password));
+            return Begun::Done(
+                is_right
+                    .then_some(())
+                    .ok_or_else(|| expected.refusal(&name)),
+            );
         }
-        let entry = logins.entry(user, password, held.hash());
+        let entry = logins.entry(user, password, expected.hash());
         let source = logins.wrong_of_late.source(user, peer);
         if !self.has_many_wrong(source, now) && logins.right.has(&entry, now) {
             return Begun::Done(Ok(()));
@@ -200,7 +206,7 @@ impl Node {
         Begun::Check(Check {
             user: name,
             password: password.to_vec(),
-            held,
+            expected,
             entry,
             source,
         })
@@ -217,26 +223,26 @@ impl Node {
         wrong.are_many(source, a_minute, now)
     }
 
-    fn held_against(&self, user: &[u8], password: &[u8], peer: IpAddr) -> Held {
+    fn expected_of(&self, user: &[u8], password: &[u8], peer: IpAddr) -> Expected {
         let Ok(name) = std::str::from_utf8(user) else {
-            return Held::Nothing("the user name is not UTF-8".to_owned());
+            return Expected::Nothing("the user name is not UTF-8".to_owned());
         };
         let (hashing, hash) = {
             let table = self.metadata().table().read();
             let Some(record) = table.user(name) else {
                 // What somebody makes up must not fill the log.
                 let shown: String = name.chars().take(NAME_SHOWN).collect();
-                return Held::Nothing(format!("there is no user '{shown}'"));
+                return Expected::Nothing(format!("there is no user '{shown}'"));
             };
             (record.hashing, record.password_hash.clone())
         };
         if let Err(why) = self.may_come_from(name, peer) {
-            return Held::Nothing(why);
+            return Expected::Nothing(why);
         }
         if hash.is_empty() || password.is_empty() {
-            return Held::Nothing(format!("user '{name}' cannot log in without a password"));
+            return Expected::Nothing(format!("user '{name}' cannot log in without a password"));
         }
-        Held::Hash(hashing, hash)
+        Expected::Hash(hashing, hash)
     }
 
     /// Checks a login, when there is room for that. The error says why not, for the log.
@@ -250,12 +256,12 @@ impl Node {
             !self.logins().wrong.has(&check.entry, begun) && self.is_right(&check, rank).await;
         if is_right {
             wrong.forgive(source, Instant::now());
-            return self.is_still(&check.user, check.held.hash());
+            return self.is_still(&check.user, check.expected.hash());
         }
         if self.has_many_wrong(source, Instant::now()) {
             tokio::time::sleep(LATE).await;
         }
-        Err(check.held.refusal(&check.user))
+        Err(check.expected.refusal(&check.user))
     }
 
     async fn is_right(self: &Arc<Self>, check: &Check, rank: u64) -> bool {
@@ -265,9 +271,9 @@ impl Node {
             return known;
         }
         let (node, entry) = (self.clone(), check.entry);
-        let (held, password) = (check.held.clone(), check.password.clone());
+        let (expected, password) = (check.expected.clone(), check.password.clone());
         let hash = move || {
-            let is_right = held.is_right(&password);
+            let is_right = expected.is_right(&password);
             node.logins().remember(entry, is_right, Instant::now());
             // The place is taken until here, also if the client has left.
             drop(turn);

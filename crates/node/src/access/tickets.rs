@@ -86,7 +86,7 @@ pub(crate) struct Stub {
 pub(crate) struct Tickets(Mutex<BTreeMap<TicketId, (Instant, Stub)>>);
 
 impl Tickets {
-    fn keep(&self, id: TicketId, stub: Stub, lifetime: Duration) {
+    fn insert(&self, id: TicketId, stub: Stub, lifetime: Duration) {
         let (mut all, now) = (self.0.lock(), Instant::now());
         all.retain(|_, (end, _)| *end > now);
         let of_user = all.iter().filter(|(_, (_, kept))| kept.user == stub.user);
@@ -126,7 +126,7 @@ impl Node {
             user: user.to_vec(),
             sealed_password: ticket.cipher(password),
         };
-        self.tickets.keep(ticket.id(), stub, lifetime);
+        self.tickets.insert(ticket.id(), stub, lifetime);
         Ok(ticket)
     }
 

@@ -36,10 +36,10 @@ impl Lane {
         let Some(hosted) = self.shards.get_mut(&shard) else {
             return;
         };
-        if hosted.unkept_bytes < limits.checkpoint_bytes || hosted.is_viewed() {
+        if hosted.bytes_since_checkpoint < limits.checkpoint_bytes || hosted.is_viewed() {
             return;
         }
-        hosted.unkept_bytes = 0;
+        hosted.bytes_since_checkpoint = 0;
         if let Some(through) = hosted.too_old(limits.log_bytes_max)
             && let Err(error) = move_to_store(&node, shard, hosted, through)
         {

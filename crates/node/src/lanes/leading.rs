@@ -132,7 +132,7 @@ impl Lane {
 
     pub(super) fn check_backing(&mut self) {
         for shard in self.realms().into_iter().filter_map(Realm::shard) {
-            let is_backed = self.node.shards().confirmed_within(shard, BACKED_WITHIN);
+            let is_backed = self.node.shards().backed_within(shard, BACKED_WITHIN);
             self.lead(Realm::Shard(shard), |leader, turn| {
                 leader.set_backed(is_backed, turn)
             });

@@ -16,7 +16,7 @@ pub(crate) struct Hosted {
     pub(crate) state: Shard,
     pub(crate) recent: Recent,
     /// Bytes of entries applied since the state was last kept.
-    pub(crate) unkept_bytes: u64,
+    pub(crate) bytes_since_checkpoint: u64,
     /// Sizes of the entries that are in the log since this node was started, oldest first.
     pub(crate) log: VecDeque<(u64, u32)>,
     pub(crate) log_bytes: u64,
@@ -38,7 +38,7 @@ impl Hosted {
         self.recent.push(index, payload);
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         // Settled messages are freed by a checkpoint only, however small the entries that settle them.
-        self.unkept_bytes += u64::from(bytes) + self.state.take_settled_bytes();
+        self.bytes_since_checkpoint += u64::from(bytes) + self.state.take_settled_bytes();
         let bytes = bytes.saturating_add(ENTRY_COST);
         self.log_bytes += u64::from(bytes);
         self.log.push_back((index, bytes));

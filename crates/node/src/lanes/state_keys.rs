@@ -254,7 +254,7 @@ fn damaged(key: &[u8], what: &str) -> StorageError {
 }
 
 /// Whether a state was kept.
-pub(crate) fn is_kept(store: &dyn StateStore, shard: ShardId) -> Result<bool, StorageError> {
+pub(crate) fn has_checkpoint(store: &dyn StateStore, shard: ShardId) -> Result<bool, StorageError> {
     let current = store.get(Space::Queue, &shard_key(shard, CURRENT))?;
     Ok(current.is_some())
 }

@@ -10,7 +10,7 @@ use crate::shards::owners::{Address, lane_of_shard};
 use crate::wire::{ToNode, ToOwner, ToSession, encode_to_node, encode_to_owner, encode_to_session};
 use std::sync::Arc;
 use warren_model::{NodeId, SessionId, ShardId};
-use warren_transport::Lane;
+use warren_transport::TrafficClass;
 
 /// The node that a lane is on cannot be reached now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,7 +31,7 @@ impl Node {
             Ok(frame) => {
                 if let Some(transport) = self.transport.get() {
                     // If the link is lost, what matters is said again when it is up.
-                    let _ = transport.send(to, Lane::Publish, frame);
+                    let _ = transport.send(to, TrafficClass::Publish, frame);
                 }
             }
             Err(error) => tracing::error!(%error, "a message to a node could not be encoded"),
@@ -81,7 +81,7 @@ impl Node {
         self.transport
             .get()
             .ok_or(Unreachable)?
-            .send(address.node, Lane::Publish, frame)
+            .send(address.node, TrafficClass::Publish, frame)
             .map_err(|_| Unreachable)
     }
 
@@ -104,7 +104,7 @@ impl Node {
         match encode_to_session(session, events) {
             Ok(frame) => {
                 if let Some(transport) = self.transport.get() {
-                    let _ = transport.send(session.node, Lane::Delivery, frame);
+                    let _ = transport.send(session.node, TrafficClass::Delivery, frame);
                 }
             }
             Err(error) => {

@@ -20,7 +20,7 @@ use crate::sessions::registry::Registry;
 use crate::sessions::replies::Recipients;
 use crate::shards::leaders::Leaders;
 use crate::shards::owners::{CurrentOwners, LANES};
-use crate::shards::replicas::Keeper;
+use crate::shards::replicas::Placer;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -188,7 +188,7 @@ impl Node {
         let _ = node.transport.set(transport.clone());
         node.shards.start(transport.clone());
         metadata.start(transport);
-        node.work.spawn(Keeper::run(node.clone()));
+        node.work.spawn(Placer::run(node.clone()));
         node.work.spawn(crate::alarms::watch_disk(node.clone()));
         node.work.spawn(crate::access::limits::tell(node.clone()));
         let standings = node.metadata().standings();

@@ -12,7 +12,7 @@ use warren_consensus::Hooks;
 use warren_model::command::Place;
 use warren_model::{NodeId, QueueId};
 use warren_routing::Event;
-use warren_transport::{Frame, Handler, Hello, Lane, LinkId, ReplyTo};
+use warren_transport::{Frame, Handler, Hello, LinkId, ReplyTo, TrafficClass};
 
 /// What the metadata group and the links call. Holds the node weakly: the node holds them.
 pub(super) struct Wiring(pub(super) Weak<Node>);
@@ -138,46 +138,54 @@ impl Handler for Wiring {
         node.to_all_lanes(|| LaneMessage::PeerGone(peer.node, None));
     }
 
-    fn message(&self, from: NodeId, lane: Lane, frame: Frame) {
+    fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
         let Some(node) = self.0.upgrade() else { return };
-        let result = match lane {
-            Lane::Raft | Lane::Control => {
-                node.metadata().on_message(from, lane, frame);
+        let result = match class {
+            TrafficClass::Raft | TrafficClass::Control => {
+                node.metadata().on_message(from, class, frame);
                 Ok(())
             }
-            Lane::Shard | Lane::ShardPulse => {
-                node.shards.on_message(from, lane, frame);
+            TrafficClass::Shard | TrafficClass::ShardHeartbeat => {
+                node.shards.on_message(from, class, frame);
                 Ok(())
             }
-            Lane::Publish if replies::is_marked(&frame) => replies::receive(&node, &frame),
-            Lane::Publish => decode_from_peer(frame).map(|message| match message {
+            TrafficClass::Publish if replies::is_marked(&frame) => replies::receive(&node, &frame),
+            TrafficClass::Publish => decode_from_peer(frame).map(|message| match message {
                 FromPeer::Owner(lane, message) => {
                     let _ = node.send_here(lane, LaneMessage::Owner(message));
                 }
                 FromPeer::Node(message) => node.from_node(from, message),
             }),
-            Lane::Delivery => decode_to_session(frame).map(|envelope| {
+            TrafficClass::Delivery => decode_to_session(frame).map(|envelope| {
                 if envelope.incarnation == node.incarnation() {
                     node.to_inbox(envelope.session, envelope.events);
                 }
             }),
         };
         if let Err(error) = result {
-            tracing::warn!(%from, ?lane, %error, "a message of a peer was dropped");
+            tracing::warn!(%from, ?class, %error, "a message of a peer was dropped");
         }
     }
 
-    fn request(&self, from: NodeId, lane: Lane, frame: Frame, reply: ReplyTo) {
+    fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
         let Some(node) = self.0.upgrade() else { return };
-        match lane {
-            Lane::Raft | Lane::Control => node.metadata().on_request(from, lane, frame, reply),
-            Lane::Shard | Lane::ShardPulse => node.shards.on_request(from, lane, frame, reply),
-            Lane::Publish if replies::is_marked(&frame) => replies::answer(&node, &frame, reply),
-            Lane::Publish => tracing::warn!(%from, "a peer asked where there is nothing to ask"),
-            Lane::Delivery if frame.head.is_empty() => {
+        match class {
+            TrafficClass::Raft | TrafficClass::Control => {
+                node.metadata().on_request(from, class, frame, reply)
+            }
+            TrafficClass::Shard | TrafficClass::ShardHeartbeat => {
+                node.shards.on_request(from, class, frame, reply)
+            }
+            TrafficClass::Publish if replies::is_marked(&frame) => {
+                replies::answer(&node, &frame, reply)
+            }
+            TrafficClass::Publish => {
+                tracing::warn!(%from, "a peer asked where there is nothing to ask")
+            }
+            TrafficClass::Delivery if frame.head.is_empty() => {
                 crate::operators::observe::answer(&node, frame, reply)
             }
-            Lane::Delivery => crate::operators::counts::answer(&node, frame, reply),
+            TrafficClass::Delivery => crate::operators::counts::answer(&node, frame, reply),
         }
     }
 

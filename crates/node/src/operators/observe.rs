@@ -1,7 +1,7 @@
 //! What nodes ask each other, mostly for operators: connections, the process, messages by exchange, the closing of a connection.
 //!
 //! Questions and answers are JSON in which everything has a default, so that nodes of neighbouring releases understand what both know. A question has an
-//! empty head, by which it is told from one for counts on the same lane; it lies in the bulk. Nodes that do not answer in time are named, and nobody
+//! empty head, by which it is told from one for counts of the same traffic class; it lies in the bulk. Nodes that do not answer in time are named, and nobody
 //! waits longer than the deadline for them, nor for one from which nothing has come for some heartbeats.
 
 use crate::access::audit::{self, Who};
@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
 use warren_routing::Table;
-use warren_transport::{Frame, Lane, LaneTraffic, ReplyTo, Transport};
+use warren_transport::{ClassTraffic, Frame, ReplyTo, TrafficClass, Transport};
 
 /// Connections in one answer.
 const PAGE: usize = 1000;
@@ -195,7 +195,7 @@ pub struct LinkStatus {
     /// Packets that were lost and sent again.
     pub lost_packets: u64,
     /// Frames by class of traffic.
-    pub lanes: Vec<LaneTraffic>,
+    pub classes: Vec<ClassTraffic>,
 }
 
 /// What nodes have said, and those that did not answer.
@@ -370,7 +370,7 @@ impl Node {
         };
         tokio::select! {
             biased;
-            reply = transport.request(node, Lane::Delivery, frame, deadline) => reply.ok(),
+            reply = transport.request(node, TrafficClass::Delivery, frame, deadline) => reply.ok(),
             () = silent => None,
         }
     }
@@ -396,7 +396,7 @@ impl Node {
                 received_bytes: link.received_bytes,
                 sent_bytes: link.sent_bytes,
                 lost_packets: link.lost_packets,
-                lanes: link.lanes.into(),
+                classes: link.classes.into(),
             })
             .collect()
     }

@@ -57,7 +57,7 @@ const UNFINISHED_DEADLINE: Duration = Duration::from_secs(15);
 /// Bytes of unfinished publishes that a connection may keep however long publishes are held back.
 const UNFINISHED_KEPT: u64 = 1 << 20;
 /// How soon a publish that is held back is offered again.
-const HOLD_PAUSE: Duration = Duration::from_millis(10);
+const BLOCKED_PAUSE: Duration = Duration::from_millis(10);
 
 /// Serves one accepted connection until it ends.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
@@ -98,7 +98,7 @@ async fn converse<S: AsyncRead + AsyncWrite + Unpin>(
         read: BytesMut::new(),
         read_size: READ_MIN,
         output: Output::default(),
-        held: None,
+        blocked_since: None,
         unfinished: 0,
         end: false,
         opened: now,
@@ -149,7 +149,7 @@ struct Connection<S> {
     read_size: usize,
     output: Output,
     /// A publish is held back, since then; try again soon.
-    held: Option<Instant>,
+    blocked_since: Option<Instant>,
     /// What the node has been told of bytes of unfinished publishes.
     unfinished: u64,
     /// The client has closed its side.
@@ -234,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if let Some(why) = self.client.give_up().or_else(|| self.wastes_memory()) {
                 self.session.force_close(&why, &mut self.client);
             }
-            self.client.settle_outcomes(&mut self.session);
+            self.client.pass_outcomes_on(&mut self.session);
             self.session.flush_confirms();
             self.client.count_use(&self.session);
             self.report();
@@ -319,7 +319,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             | Phase::TuneOk
             | Phase::Open
             | Phase::Running => {
-                if self.held.is_some() {
+                if self.blocked_since.is_some() {
                     "blocked"
                 } else {
                     "running"
@@ -347,7 +347,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Why publishes that have arrived in part must not be waited for any longer. They may be what there is too little memory for, and their clients dead.
     fn wastes_memory(&self) -> Option<String> {
-        let since = self.held.filter(|_| self.node.alarm())?;
+        let since = self.blocked_since.filter(|_| self.node.alarm())?;
         let wastes = since.elapsed() >= UNFINISHED_DEADLINE
             && self.session.unfinished_bytes() > UNFINISHED_KEPT;
         wastes.then(|| {
@@ -510,18 +510,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Lets the session digest what has been read.
     fn digest(&mut self) {
-        if !self.read.is_empty() || self.held.is_some() {
+        if !self.read.is_empty() || self.blocked_since.is_some() {
             let before = self.read.len();
-            if self.held.is_some() {
+            if self.blocked_since.is_some() {
                 self.session.resume(&mut self.client);
             }
             let done = self.session.input(&self.read, &mut self.client);
             self.read.advance(done);
             // Whole frames left over can only mean that the session waits for something that the timer or the inbox brings.
-            let is_held =
+            let is_blocked =
                 !self.client.can_publish() && (before > done || self.session.has_backlog());
-            self.held = is_held.then(|| self.held.unwrap_or_else(Instant::now));
-            if is_held && let Some(reason) = self.node.alarm_reason() {
+            self.blocked_since =
+                is_blocked.then(|| self.blocked_since.unwrap_or_else(Instant::now));
+            if is_blocked && let Some(reason) = self.node.alarm_reason() {
                 self.session.set_blocked(Some(reason));
             }
             if before >= self.read_size && self.read_size < READ_MAX {
@@ -531,8 +532,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn next_deadline(&self) -> Instant {
-        if self.held.is_some() {
-            return Instant::now() + HOLD_PAUSE;
+        if self.blocked_since.is_some() {
+            return Instant::now() + BLOCKED_PAUSE;
         }
         match self.session.phase() {
             Phase::Header | Phase::StartOk | Phase::Login | Phase::TuneOk | Phase::Open => {

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_model::{Level, NodeId, Refusal};
 use warren_session::REPLY_TO;
-use warren_transport::{Frame, Lane, ReplyTo, Transport};
+use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
 
 /// The first byte of a head, where other frames have the number of a lane.
 const MARK: u8 = 254;
@@ -144,13 +144,13 @@ pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: Head, body: &[u8]) -> boo
     let (Some(transport), Some(head)) = (links(node), head.encode()) else {
         return false;
     };
-    if transport.queued_bytes(to, Lane::Publish) as u64 >= WAITING_BYTES_MAX {
+    if transport.queued_bytes(to, TrafficClass::Publish) as u64 >= WAITING_BYTES_MAX {
         return false;
     }
     // A node that is not linked has no callers that could be answered.
     let _ = transport.send(
         to,
-        Lane::Publish,
+        TrafficClass::Publish,
         Frame::new(head, Bytes::copy_from_slice(body)),
     );
     true
@@ -172,11 +172,16 @@ pub(crate) async fn lives(node: &Node, vhost: &str, address: &str) -> bool {
     let (Some(transport), Some(head)) = (links(node), head.encode()) else {
         return false;
     };
-    let asked = transport.request(at, Lane::Publish, Frame::of_head(head), ANSWER_DEADLINE);
+    let asked = transport.request(
+        at,
+        TrafficClass::Publish,
+        Frame::of_head(head),
+        ANSWER_DEADLINE,
+    );
     asked.await.is_ok_and(|answer| answer.head == LIVES)
 }
 
-/// Whether a peer's frame on the publish lane is for this module.
+/// Whether a peer's frame in the traffic class publish is for this module.
 pub(crate) fn is_marked(frame: &Frame) -> bool {
     frame.head.first() == Some(&MARK)
 }

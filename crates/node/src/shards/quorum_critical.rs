@@ -81,8 +81,8 @@ impl Node {
             let observed = self.spared(node).await;
             let found = self.in_need(&observed);
             // Who does not answer has been waited for already.
-            let is_settled = found.without_leader.is_empty() || !observed.silent.is_empty();
-            if is_settled || Instant::now() >= until {
+            let is_final = found.without_leader.is_empty() || !observed.silent.is_empty();
+            if is_final || Instant::now() >= until {
                 return found;
             }
             tokio::time::sleep(LOOK_AFTER).await;
@@ -123,7 +123,7 @@ impl Node {
         let led = self.leaders().of(self.id()).into_iter();
         let led = led.map(|(shard, _)| shard);
         let led: Vec<ShardId> = led
-            .filter(|shard| self.shards().confirmed_within(*shard, BACKED_WITHIN))
+            .filter(|shard| self.shards().backed_within(*shard, BACKED_WITHIN))
             .collect();
         let goes_on = |shard: &&ShardId| {
             let status = self.shards().status(**shard);

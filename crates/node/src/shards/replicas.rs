@@ -1,6 +1,6 @@
 //! Keeps the node's shards where the routing table wants them: opens and closes their groups, follows placements, brings leadership home.
 //!
-//! Flow: [`Keeper::run`] wakes on changes of the table and now and then. The metadata group's leader places shards that have no place yet, and those whose
+//! Flow: [`Placer::run`] wakes on changes of the table and now and then. The metadata group's leader places shards that have no place yet, and those whose
 //! place the ring has changed, or of which a queue asks for more replicas, or no queue does any more; every node opens the groups of its replicas; the leader of a shard makes the group's members those of its placement, and hands
 //! leadership to the preferred leader once that has caught up.
 //! Invariants: a shard is founded once, by the nodes of its first placement; a replica is deleted on the word of its shard's leader only; a node does one change
@@ -27,7 +27,7 @@ use warren_placement::REPLICAS;
 use warren_routing::Table;
 use warren_storage::{Scan, StorageError};
 
-/// How often the keeper looks around without being woken.
+/// How often the placer looks around without being woken.
 const LOOK_AROUND: Duration = Duration::from_millis(200);
 /// How long the first placement waits for nodes of the configuration that have not come yet.
 const FOUNDING_PATIENCE: Duration = Duration::from_secs(2);
@@ -114,7 +114,7 @@ impl Replica for LaneReplica {
 }
 
 /// Does a node's part in keeping shards in their places.
-pub(crate) struct Keeper {
+pub(crate) struct Placer {
     node: Arc<Node>,
     founded_seen: Option<Instant>,
     /// Shards of which there is something in the storage since before this start. A replica that is placed elsewhere by now may still be needed: it goes
@@ -138,10 +138,10 @@ struct Change {
     task: JoinHandle<Result<(), ChangeError>>,
 }
 
-impl Keeper {
+impl Placer {
     /// Runs until the node stops.
     pub(crate) async fn run(node: Arc<Node>) {
-        let mut keeper = Self {
+        let mut placer = Self {
             node,
             founded_seen: None,
             left_over: None,
@@ -150,12 +150,12 @@ impl Keeper {
             left_to: BTreeMap::new(),
             change: None,
         };
-        while !keeper.node.is_stopping() {
-            keeper.place().await;
-            keeper.open_and_close().await;
-            keeper.ask_for_own();
-            keeper.tend_led().await;
-            let kick = keeper.node.keeper_kick();
+        while !placer.node.is_stopping() {
+            placer.place().await;
+            placer.open_and_close().await;
+            placer.ask_for_own();
+            placer.tend_led().await;
+            let kick = placer.node.keeper_kick();
             let _ = tokio::time::timeout(LOOK_AROUND, kick.notified()).await;
         }
     }
@@ -202,7 +202,7 @@ impl Keeper {
             .propose(command, COMMAND_DEADLINE)
             .await
         {
-            tracing::warn!(%error, "the placement of shards is not confirmed");
+            tracing::warn!(%error, "the placement of shards is not committed");
         }
     }
 
@@ -280,7 +280,7 @@ impl Keeper {
         if shards > 0 && self.left_over.is_none() {
             let store = self.node.storage().state();
             let is_there = |shard: &ShardId| {
-                state_keys::is_kept(&*store, *shard)
+                state_keys::has_checkpoint(&*store, *shard)
                     .and_then(|kept| Ok(kept || self.node.shards().has_entries(*shard)?))
                     .unwrap_or_else(|error| {
                         tracing::error!(shard = shard.0, %error, "it cannot be read what there is of a shard");

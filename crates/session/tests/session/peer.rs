@@ -235,11 +235,11 @@ impl Host for FakeHost {
             .ok_or_else(|| Refusal::not_found(format!("no queue '{name}' in vhost '/'")))
     }
 
-    fn is_exchange_settled(&self, _: &str) -> bool {
+    fn is_exchange_known_everywhere(&self, _: &str) -> bool {
         !self.is_ahead
     }
 
-    fn is_queue_settled(&self, _: &str) -> bool {
+    fn is_queue_known_everywhere(&self, _: &str) -> bool {
         !self.is_ahead
     }
 

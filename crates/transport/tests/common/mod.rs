@@ -16,8 +16,8 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 use warren_transport::{
-    Config, Frame, Handler, Hello, Incarnation, Lane, LinkId, Network, NodeId, PeerAddress,
-    ReplyTo, SERVER_NAME, Tls, TokioNetwork, Transport,
+    Config, Frame, Handler, Hello, Incarnation, LinkId, Network, NodeId, PeerAddress, ReplyTo,
+    SERVER_NAME, Tls, TokioNetwork, TrafficClass, Transport,
 };
 
 /// A cluster's CA.
@@ -79,7 +79,7 @@ impl Ca {
 pub enum Told {
     Up(String, LinkId),
     Down(String, LinkId),
-    Message(NodeId, Lane, Frame),
+    Message(NodeId, TrafficClass, Frame),
     Refused(String, String),
 }
 
@@ -93,7 +93,7 @@ pub struct Log {
     pub unwanted: Mutex<Vec<(String, String)>>,
     /// Messages are not kept.
     pub discards: AtomicBool,
-    /// While held, messages on the Publish lane are not taken in. Needs a runtime of several threads.
+    /// While held, messages on the Publish stream are not taken in. Needs a runtime of several threads.
     pub gate: Mutex<()>,
 }
 
@@ -118,16 +118,16 @@ impl Handler for Log {
         self.told.lock().push(Told::Down(peer.name.clone(), link));
     }
 
-    fn message(&self, from: NodeId, lane: Lane, frame: Frame) {
-        if lane == Lane::Publish && self.gate.is_locked() {
+    fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
+        if class == TrafficClass::Publish && self.gate.is_locked() {
             tokio::task::block_in_place(|| drop(self.gate.lock()));
         }
         if !self.discards.load(Ordering::Relaxed) {
-            self.told.lock().push(Told::Message(from, lane, frame));
+            self.told.lock().push(Told::Message(from, class, frame));
         }
     }
 
-    fn request(&self, _: NodeId, _: Lane, frame: Frame, reply: ReplyTo) {
+    fn request(&self, _: NodeId, _: TrafficClass, frame: Frame, reply: ReplyTo) {
         match &frame.head[..] {
             b"drop" => drop(reply),
             b"keep" => self.kept.lock().push(reply),
@@ -159,7 +159,7 @@ impl Log {
             .count()
     }
 
-    pub fn messages(&self) -> Vec<(NodeId, Lane, Frame)> {
+    pub fn messages(&self) -> Vec<(NodeId, TrafficClass, Frame)> {
         let told = self.told.lock();
         told.iter()
             .filter_map(|t| {

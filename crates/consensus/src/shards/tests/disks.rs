@@ -62,22 +62,22 @@ async fn slow_disks_leave_a_shard_its_leader() {
 
 /// A replica answers its leader before openraft does: it must vote for nobody else all the same.
 #[tokio::test(start_paused = true)]
-async fn nobody_confirms_a_leader_once_another_leads() {
+async fn nobody_backs_a_leader_once_another_leads() {
     let lease = Duration::from_millis(200);
     let world = founded(Duration::from_millis(150)).await;
     for round in 0..10 {
         work(&world, Duration::from_millis(300)).await;
         let (old, term) = world.leader().await;
-        // The third waits for a leader only; the second alone confirms this one for a while.
+        // The third waits for a leader only; the second alone backs this one for a while.
         let (second, third) = (old % 3 + 1, (old + 1) % 3 + 1);
         world.net.cut(NodeId(old), NodeId(third));
         tokio::time::sleep(Duration::from_millis(250 + round * 17)).await;
-        assert!(world.at(old).confirmed_within(SHARD, lease));
+        assert!(world.at(old).backed_within(SHARD, lease));
         world.net.cut(NodeId(old), NodeId(second));
         eventually("another leads", || {
             let next = next_leader(&world, old, term);
-            let confirmed = world.at(old).confirmed_within(SHARD, lease);
-            assert!(next.is_none() || !confirmed, "round {round}: two lead");
+            let backed = world.at(old).backed_within(SHARD, lease);
+            assert!(next.is_none() || !backed, "round {round}: two lead");
             next
         })
         .await;

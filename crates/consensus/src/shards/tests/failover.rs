@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use warren_model::NodeId;
-use warren_transport::Lane;
+use warren_transport::TrafficClass;
 
 use super::world::{SHARD, World, bytes, eventually, texts};
 use crate::in_order::use_up_budget;
@@ -46,7 +46,10 @@ async fn what_is_proposed_is_applied_everywhere_in_order() {
     assert_eq!(status.leading, Some(term));
     assert_eq!(status.voters, [NodeId(1), NodeId(2), NodeId(3)]);
     assert_eq!(status.failure, None);
-    assert!(world.net.bytes(Lane::ShardPulse) > 0 && world.net.bytes(Lane::Shard) > 0);
+    assert!(
+        world.net.bytes(TrafficClass::ShardHeartbeat) > 0
+            && world.net.bytes(TrafficClass::Shard) > 0
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,23 +112,23 @@ async fn a_leader_that_is_cut_off_is_told_and_what_it_proposed_is_lost() {
     let (old, term) = world.leader().await;
     let lease = Duration::from_millis(200);
     world.propose("before").await;
-    assert!(world.at(old).confirmed_within(SHARD, lease));
+    assert!(world.at(old).backed_within(SHARD, lease));
     let others: Vec<u64> = [1, 2, 3].into_iter().filter(|node| *node != old).collect();
     for other in &others {
-        assert!(!world.at(*other).confirmed_within(SHARD, lease));
+        assert!(!world.at(*other).backed_within(SHARD, lease));
     }
     world.isolate(old);
     assert!(world.at(old).propose(SHARD, term, bytes("lost")));
-    let mut confirmed = true;
+    let mut backed = true;
     let elected = eventually("another leads", || {
-        let still = world.at(old).confirmed_within(SHARD, lease);
-        assert!(confirmed || !still, "what is not confirmed stays so");
-        confirmed = still;
+        let still = world.at(old).backed_within(SHARD, lease);
+        assert!(backed || !still, "what is not backed stays so");
+        backed = still;
         let led = |node: &&u64| world.leading(**node).is_some();
         others.iter().find(led).copied()
     })
     .await;
-    assert!(!world.at(old).confirmed_within(SHARD, lease));
+    assert!(!world.at(old).backed_within(SHARD, lease));
     let newer = world.leading(elected).unwrap();
     assert!(newer > term);
     assert!(world.at(elected).propose(SHARD, newer, bytes("kept")));
@@ -164,7 +167,7 @@ async fn a_term_in_which_an_entry_was_refused_is_given_up() {
         world.isolate(old);
         let lease = Duration::from_millis(200);
         eventually("no majority has answered for a lease", || {
-            (!world.at(old).confirmed_within(SHARD, lease)).then_some(())
+            (!world.at(old).backed_within(SHARD, lease)).then_some(())
         })
         .await;
         assert_eq!(world.leading(old), Some(term), "nobody was elected yet");
@@ -242,7 +245,7 @@ async fn an_entry_comes_back_whole_to_the_leader_that_proposed_it() {
     assert_eq!(texts(&entries), ["before", "kept"]);
 }
 
-/// A replica that has confirmed a leader and was restarted at once must not help another to be elected while the leader counts
+/// A replica that has backed a leader and was restarted at once must not help another to be elected while the leader counts
 /// on it.
 #[tokio::test(start_paused = true)]
 async fn a_restarted_replica_keeps_to_the_lease_that_it_gave() {
@@ -252,7 +255,7 @@ async fn a_restarted_replica_keeps_to_the_lease_that_it_gave() {
     for round in 0..10 {
         let (leader, term) = world.leader().await;
         let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-        // The third waits for a leader only; the second alone confirms this one.
+        // The third waits for a leader only; the second alone backs this one.
         world.net.cut(NodeId(leader), NodeId(third));
         tokio::time::sleep(Duration::from_millis(300 + round * 7)).await;
         world.kill(second).await;
@@ -264,7 +267,7 @@ async fn a_restarted_replica_keeps_to_the_lease_that_it_gave() {
                 .into_iter()
                 .any(|node| world.leading(node).is_some_and(|newer| newer > term));
             assert!(
-                !(other && world.at(leader).confirmed_within(SHARD, lease)),
+                !(other && world.at(leader).backed_within(SHARD, lease)),
                 "round {round}: two lead"
             );
             elections += usize::from(other);
@@ -461,7 +464,7 @@ async fn entries_keep_their_order_whatever_the_proposing_task_did_before() {
 async fn a_heartbeat_is_sent_whatever_its_task_did_before() {
     let world = World::founded(&[1, 2, 3]).await;
     let (leader, _) = world.leader().await;
-    let sent = || world.net.bytes(Lane::ShardPulse);
+    let sent = || world.net.bytes(TrafficClass::ShardHeartbeat);
     // Between two that come by themselves.
     let before = sent();
     eventually("one is sent", || (sent() > before).then_some(())).await;

@@ -1,4 +1,4 @@
-//! A network in virtual time: every lane between two nodes is ordered, takes a while, and can be cut.
+//! A network in virtual time: every class between two nodes is ordered, takes a while, and can be cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use warren_model::NodeId;
-use warren_transport::{Frame, Lane, PeerAddress, RequestError};
+use warren_transport::{Frame, PeerAddress, RequestError, TrafficClass};
 
 use crate::Shards;
 use crate::wire::{Answer, Wire};
@@ -23,7 +23,7 @@ pub(super) struct Net {
     state: Mutex<State>,
 }
 
-type Queue = mpsc::UnboundedSender<(Instant, Lane, Frame, oneshot::Sender<Frame>)>;
+type Queue = mpsc::UnboundedSender<(Instant, TrafficClass, Frame, oneshot::Sender<Frame>)>;
 
 #[derive(Default)]
 struct State {
@@ -37,7 +37,7 @@ struct State {
     queues: BTreeMap<(NodeId, NodeId, u8), Queue>,
     /// What it takes longer to these nodes and back, each way.
     far: BTreeMap<NodeId, Duration>,
-    /// Bytes that were sent on each lane.
+    /// Bytes that were sent on each class.
     sent: BTreeMap<u8, usize>,
 }
 
@@ -45,12 +45,15 @@ fn pair(a: NodeId, b: NodeId) -> (NodeId, NodeId) {
     (a.min(b), a.max(b))
 }
 
-fn number(lane: Lane) -> u8 {
-    match lane {
-        Lane::ShardPulse => 0,
-        Lane::Shard => 1,
-        Lane::Raft | Lane::Control | Lane::Publish | Lane::Delivery => {
-            panic!("{lane:?} is not for shards")
+fn number(class: TrafficClass) -> u8 {
+    match class {
+        TrafficClass::ShardHeartbeat => 0,
+        TrafficClass::Shard => 1,
+        TrafficClass::Raft
+        | TrafficClass::Control
+        | TrafficClass::Publish
+        | TrafficClass::Delivery => {
+            panic!("{class:?} is not for shards")
         }
     }
 }
@@ -134,11 +137,11 @@ impl Net {
         }
     }
 
-    pub(super) fn bytes(&self, lane: Lane) -> usize {
+    pub(super) fn bytes(&self, class: TrafficClass) -> usize {
         self.state
             .lock()
             .sent
-            .get(&number(lane))
+            .get(&number(class))
             .copied()
             .unwrap_or(0)
     }
@@ -176,42 +179,44 @@ impl Net {
         self: &Arc<Self>,
         from: NodeId,
         to: NodeId,
-        lane: Lane,
+        class: TrafficClass,
         frame: Frame,
         reply: oneshot::Sender<Frame>,
     ) {
         let latency = self.latency(from, to);
         let mut state = self.state.lock();
-        *state.sent.entry(number(lane)).or_default() += frame.wire_len();
+        *state.sent.entry(number(class)).or_default() += frame.wire_len();
         let net = Arc::clone(self);
         let queue = state
             .queues
-            .entry((from, to, number(lane)))
+            .entry((from, to, number(class)))
             .or_insert_with(|| {
                 let (queue, mut frames) = mpsc::unbounded_channel();
                 tokio::spawn(async move {
-                    while let Some((at, lane, frame, reply)) = frames.recv().await {
+                    while let Some((at, class, frame, reply)) = frames.recv().await {
                         tokio::time::sleep_until(at).await;
-                        net.deliver(from, to, lane, frame, reply);
+                        net.deliver(from, to, class, frame, reply);
                     }
                 });
                 queue
             });
-        drop(queue.send((Instant::now() + latency, lane, frame, reply)));
+        drop(queue.send((Instant::now() + latency, class, frame, reply)));
     }
 
     fn deliver(
         self: &Arc<Self>,
         from: NodeId,
         to: NodeId,
-        lane: Lane,
+        class: TrafficClass,
         frame: Frame,
         reply: oneshot::Sender<Frame>,
     ) {
         let Some(shards) = self.passes(from, to) else {
             return;
         };
-        if matches!(lane, Lane::Shard) && self.state.lock().barred.contains(&pair(from, to)) {
+        if matches!(class, TrafficClass::Shard)
+            && self.state.lock().barred.contains(&pair(from, to))
+        {
             return;
         }
         let (net, runtime) = (Arc::clone(self), tokio::runtime::Handle::current());
@@ -223,7 +228,7 @@ impl Net {
                 }
             }));
         }));
-        shards.serve(from, lane, frame, answer);
+        shards.serve(from, class, frame, answer);
     }
 
     pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
@@ -237,14 +242,14 @@ struct End {
 }
 
 impl Wire for End {
-    fn send(&self, _: NodeId, lane: Lane, _: Frame) {
-        panic!("a message on {lane:?}: shards send none");
+    fn send(&self, _: NodeId, class: TrafficClass, _: Frame) {
+        panic!("a message on {class:?}: shards send none");
     }
 
     fn request(
         &self,
         to: NodeId,
-        lane: Lane,
+        class: TrafficClass,
         frame: Frame,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
@@ -254,7 +259,7 @@ impl Wire for End {
                 return Err(RequestError::Unreachable);
             }
             let (reply, mut received) = oneshot::channel();
-            net.post(me, to, lane, frame, reply);
+            net.post(me, to, class, frame, reply);
             let until = Instant::now() + deadline;
             let mut lost = false;
             while Instant::now() < until {

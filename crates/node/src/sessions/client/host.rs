@@ -174,14 +174,14 @@ impl Host for Client {
         })
     }
 
-    fn is_exchange_settled(&self, exchange: &str) -> bool {
+    fn is_exchange_known_everywhere(&self, exchange: &str) -> bool {
         let record = exchange_record(&self.vhost, exchange);
-        self.node.metadata().table().is_settled(&record)
+        self.node.metadata().table().is_known_everywhere(&record)
     }
 
-    fn is_queue_settled(&self, queue: &str) -> bool {
+    fn is_queue_known_everywhere(&self, queue: &str) -> bool {
         let record = queue_record(&self.vhost, queue);
-        self.node.metadata().table().is_settled(&record)
+        self.node.metadata().table().is_known_everywhere(&record)
     }
 
     fn check_bind(&self, command: &Binding) -> Check {
@@ -538,10 +538,11 @@ impl Client {
         let metadata = self.node.metadata();
         let current = metadata.may_route();
         let table = metadata.table().read();
-        let is_settled = || record().is_ok_and(|record| metadata.table().is_settled(&record));
+        let is_known_everywhere =
+            || record().is_ok_and(|record| metadata.table().is_known_everywhere(&record));
         match ask(&table) {
             _ if !current => Check::New,
-            warren_routing::Check::Equivalent(outcome) if is_settled() => {
+            warren_routing::Check::Equivalent(outcome) if is_known_everywhere() => {
                 Check::Equivalent(outcome)
             }
             warren_routing::Check::Equivalent(_) | warren_routing::Check::New => Check::New,

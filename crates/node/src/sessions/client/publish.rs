@@ -87,7 +87,7 @@ impl Client {
     }
 
     /// Tells the session the outcomes that have come about.
-    pub(crate) fn settle_outcomes(&mut self, session: &mut Session) {
+    pub(crate) fn pass_outcomes_on(&mut self, session: &mut Session) {
         self.ask_what_waited();
         for (id, is_settled) in self.publisher.receipts() {
             if let Some(take) = self.takes.remove(&id) {

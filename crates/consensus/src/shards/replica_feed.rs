@@ -26,7 +26,7 @@ use crate::log::Gate;
 use crate::raft::{LogId, SnapshotMeta, StoredMembership};
 
 /// Speaks to one replica.
-pub(crate) struct Voice {
+pub(crate) struct ReplicaFeed {
     me: NodeId,
     replica: Arc<dyn Replica>,
     /// The term in which the replica was told to lead; 0 for none. Terms begin at 1.
@@ -103,13 +103,13 @@ impl Position {
     }
 }
 
-impl Gate for Voice {
+impl Gate for ReplicaFeed {
     fn lets_in(&self, term: u64) -> bool {
         !self.is_fenced(term)
     }
 }
 
-impl Voice {
+impl ReplicaFeed {
     pub(crate) fn new(me: NodeId, replica: Arc<dyn Replica>, position: Position) -> Self {
         Self {
             me,
@@ -342,47 +342,47 @@ mod tests {
         }
     }
 
-    fn voice() -> (Arc<Listener>, Voice) {
+    fn feed() -> (Arc<Listener>, ReplicaFeed) {
         let listener = Arc::new(Listener::default());
-        let voice = Voice::new(NodeId(1), listener.clone(), Position::default());
-        (listener, voice)
+        let feed = ReplicaFeed::new(NodeId(1), listener.clone(), Position::default());
+        (listener, feed)
     }
 
     #[test]
     fn a_replica_leads_behind_its_first_entry_whichever_is_known_first() {
         let own = LogId::new(leader(2, 1), 5);
-        let (listener, voice) = voice();
-        voice.heard(Some(2), 2, Some(NodeId(1)));
+        let (listener, feed) = feed();
+        feed.heard(Some(2), 2, Some(NodeId(1)));
         assert_eq!(
-            (voice.leading(), listener.heard()),
+            (feed.leading(), listener.heard()),
             (None, vec!["follow None in 2".into()])
         );
-        voice.apply(Vec::new(), own, None);
-        assert_eq!(voice.leading(), Some(2));
+        feed.apply(Vec::new(), own, None);
+        assert_eq!(feed.leading(), Some(2));
         assert_eq!(listener.heard(), ["0 entries", "lead 2"]);
 
-        let (listener, voice) = self::voice();
-        voice.apply(Vec::new(), own, None);
+        let (listener, feed) = self::feed();
+        feed.apply(Vec::new(), own, None);
         assert_eq!(
-            voice.leading(),
+            feed.leading(),
             None,
             "an entry of an earlier life proves nothing"
         );
-        voice.heard(Some(2), 2, Some(NodeId(1)));
+        feed.heard(Some(2), 2, Some(NodeId(1)));
         assert_eq!(
             listener.heard(),
             ["0 entries", "follow None in 0", "lead 2"]
         );
-        voice.heard(Some(2), 2, Some(NodeId(1)));
+        feed.heard(Some(2), 2, Some(NodeId(1)));
         assert_eq!(listener.heard(), [""; 0], "it is told once");
         // Lost and won again between two looks.
-        voice.heard(Some(4), 4, Some(NodeId(1)));
+        feed.heard(Some(4), 4, Some(NodeId(1)));
         assert_eq!(
-            (voice.leading(), listener.heard()),
+            (feed.leading(), listener.heard()),
             (None, vec!["follow None in 4".into()])
         );
-        voice.apply(Vec::new(), LogId::new(leader(4, 1), 9), None);
-        voice.heard(None, 5, Some(NodeId(3)));
+        feed.apply(Vec::new(), LogId::new(leader(4, 1), 9), None);
+        feed.heard(None, 5, Some(NodeId(3)));
         assert_eq!(
             listener.heard(),
             ["0 entries", "lead 4", "follow Some(3) in 5"]
@@ -391,30 +391,30 @@ mod tests {
 
     #[test]
     fn a_fenced_term_takes_nothing_in_and_never_leads_again() {
-        let (listener, voice) = voice();
-        voice.heard(Some(2), 2, Some(NodeId(1)));
-        voice.apply(Vec::new(), LogId::new(leader(2, 1), 0), None);
-        assert!(voice.lets_in(2));
+        let (listener, feed) = feed();
+        feed.heard(Some(2), 2, Some(NodeId(1)));
+        feed.apply(Vec::new(), LogId::new(leader(2, 1), 0), None);
+        assert!(feed.lets_in(2));
         listener.heard();
-        voice.fence(2);
+        feed.fence(2);
         assert_eq!(
-            (voice.leading(), listener.heard()),
+            (feed.leading(), listener.heard()),
             (None, vec!["follow None in 2".into()])
         );
-        assert!(!voice.lets_in(2) && !voice.lets_in(1));
-        assert!(voice.lets_in(3), "a newer term");
-        voice.heard(Some(2), 2, Some(NodeId(1)));
-        voice.apply(Vec::new(), LogId::new(leader(2, 1), 1), None);
+        assert!(!feed.lets_in(2) && !feed.lets_in(1));
+        assert!(feed.lets_in(3), "a newer term");
+        feed.heard(Some(2), 2, Some(NodeId(1)));
+        feed.apply(Vec::new(), LogId::new(leader(2, 1), 1), None);
         assert_eq!(
-            (voice.leading(), listener.heard()),
+            (feed.leading(), listener.heard()),
             (None, vec!["0 entries".into()])
         );
         // What was led in is fenced when it is lost.
-        voice.heard(Some(3), 3, Some(NodeId(1)));
-        voice.apply(Vec::new(), LogId::new(leader(3, 1), 2), None);
-        assert_eq!(voice.leading(), Some(3));
-        voice.heard(None, 4, None);
-        assert!(!voice.lets_in(3));
+        feed.heard(Some(3), 3, Some(NodeId(1)));
+        feed.apply(Vec::new(), LogId::new(leader(3, 1), 2), None);
+        assert_eq!(feed.leading(), Some(3));
+        feed.heard(None, 4, None);
+        assert!(!feed.lets_in(3));
     }
 
     #[test]

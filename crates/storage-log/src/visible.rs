@@ -25,7 +25,7 @@ use crate::writer::{Call, Change};
 const RUN_BYTES_MAX: u64 = 1 << 20;
 
 /// What callers and the writer share under one lock.
-pub(crate) struct Front {
+pub(crate) struct Visible {
     pub(crate) bounds: BTreeMap<u64, LogBounds>,
     /// Small records put since the folder was opened, by group and name.
     records: BTreeMap<(u64, &'static str), Bytes>,
@@ -70,9 +70,9 @@ impl Budget {
     }
 }
 
-impl Front {
-    pub(crate) fn new(index: Index, segments: Segments, tail_cache_bytes: usize) -> Front {
-        Front {
+impl Visible {
+    pub(crate) fn new(index: Index, segments: Segments, tail_cache_bytes: usize) -> Visible {
+        Visible {
             bounds: index.groups().collect(),
             records: BTreeMap::new(),
             tails: TailCache::new(tail_cache_bytes),
@@ -91,34 +91,38 @@ impl Front {
 }
 
 impl Shared {
-    fn open_front(&self) -> Result<MutexGuard<'_, Front>, StorageError> {
-        let front = self.front.lock();
-        if front.closing {
+    fn open_front(&self) -> Result<MutexGuard<'_, Visible>, StorageError> {
+        let visible = self.visible.lock();
+        if visible.closing {
             return Err(StorageError::Closed);
         }
-        Ok(front)
+        Ok(visible)
     }
 
-    /// Queues a call for the writer. `make` applies it to the front; a refused call is answered in its turn.
-    fn call(&self, done: Done, make: impl FnOnce(&mut Front, u64) -> Result<Change, StorageError>) {
-        let mut front = match self.open_front() {
-            Ok(front) => front,
+    /// Queues a call for the writer. `make` applies it to the visible; a refused call is answered in its turn.
+    fn call(
+        &self,
+        done: Done,
+        make: impl FnOnce(&mut Visible, u64) -> Result<Change, StorageError>,
+    ) {
+        let mut visible = match self.open_front() {
+            Ok(visible) => visible,
             Err(error) => return done(Err(error)),
         };
-        front.last_number += 1;
-        let number = front.last_number;
-        let (change, answer) = match make(&mut front, number) {
+        visible.last_number += 1;
+        let number = visible.last_number;
+        let (change, answer) = match make(&mut visible, number) {
             Ok(change) => (change, Ok(())),
             Err(refused) => (Change::Nothing, Err(refused)),
         };
-        front.queue.push_back(Call {
+        visible.queue.push_back(Call {
             number,
             change,
             answer,
             done,
         });
-        let first = front.queue.len() == 1;
-        drop(front);
+        let first = visible.queue.len() == 1;
+        drop(visible);
         if first {
             self.work.notify_one();
         }
@@ -128,26 +132,26 @@ impl Shared {
     fn writing_call(
         &self,
         done: Done,
-        make: impl FnOnce(&mut Front, u64) -> Result<Change, StorageError>,
+        make: impl FnOnce(&mut Visible, u64) -> Result<Change, StorageError>,
     ) {
-        self.call(done, |front, number| match &front.stopped {
+        self.call(done, |visible, number| match &visible.stopped {
             Some(cause) => Err(cause.stopping()),
-            None => make(front, number),
+            None => make(visible, number),
         });
     }
 
     /// Adds what lies on disk of the entries to the runs, while it fits.
     fn plan(
         &self,
-        front: &mut Front,
+        visible: &mut Visible,
         group: u64,
         indexes: std::ops::Range<u64>,
         budget: &mut Budget,
         runs: &mut Vec<Run>,
     ) -> Result<(), StorageError> {
-        let Front {
+        let Visible {
             index, segments, ..
-        } = front;
+        } = visible;
         let mut locations = index.entries_from(group, indexes.start);
         for index in indexes {
             let Some(location) = locations.next().flatten() else {
@@ -176,8 +180,8 @@ fn contents_bytes(location: Location) -> usize {
 
 impl LogStore for Shared {
     fn append(&self, group: u64, entries: Vec<LogEntry>, done: Done) {
-        self.writing_call(done, |front, number| {
-            let mut bounds = front.bounds(group);
+        self.writing_call(done, |visible, number| {
+            let mut bounds = visible.bounds(group);
             let mut bytes = 0;
             for (expected, entry) in (bounds.next()..).zip(&entries) {
                 let index = entry.index;
@@ -195,8 +199,8 @@ impl LogStore for Shared {
                 return Ok(Change::Nothing);
             };
             bounds.last = last.index;
-            front.bounds.insert(group, bounds);
-            front.tails.append(number, group, &entries);
+            visible.bounds.insert(group, bounds);
+            visible.tails.append(number, group, &entries);
             Counters::add(&self.counters.log_entries, entries.len());
             Counters::add(&self.counters.log_bytes, bytes);
             Ok(Change::Append {
@@ -208,22 +212,22 @@ impl LogStore for Shared {
     }
 
     fn truncate_after(&self, group: u64, last_kept: u64, done: Done) {
-        self.writing_call(done, |front, _| {
-            let mut bounds = front.bounds(group);
+        self.writing_call(done, |visible, _| {
+            let mut bounds = visible.bounds(group);
             let last_kept = last_kept.max(bounds.purged_through);
             if last_kept >= bounds.last {
                 return Ok(Change::Nothing);
             }
             bounds.last = last_kept;
-            front.bounds.insert(group, bounds);
-            front.tails.truncate(group, last_kept);
+            visible.bounds.insert(group, bounds);
+            visible.tails.truncate(group, last_kept);
             Ok(Change::Truncate { group, last_kept })
         });
     }
 
     fn purge(&self, group: u64, through: u64, done: Done) {
-        self.writing_call(done, |front, _| {
-            let before = front.bounds(group);
+        self.writing_call(done, |visible, _| {
+            let before = visible.bounds(group);
             if through <= before.purged_through {
                 return Ok(Change::Nothing);
             }
@@ -231,8 +235,8 @@ impl LogStore for Shared {
                 purged_through: through,
                 last: before.last.max(through),
             };
-            front.bounds.insert(group, bounds);
-            front.tails.purge(group, through);
+            visible.bounds.insert(group, bounds);
+            visible.tails.purge(group, through);
             Ok(Change::Purge { group, through })
         });
     }
@@ -244,8 +248,8 @@ impl LogStore for Shared {
         until: u64,
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, StorageError> {
-        let mut front = self.open_front()?;
-        let bounds = front.bounds(group);
+        let mut visible = self.open_front()?;
+        let bounds = visible.bounds(group);
         let (from, until) = (from.max(bounds.first()), until.min(bounds.next()));
         if from >= until {
             return Ok(Vec::new());
@@ -255,19 +259,23 @@ impl LogStore for Shared {
             begun: false,
         };
         let (mut runs, mut next) = (Vec::new(), from);
-        let cached = front.tails.first(group).unwrap_or(until).clamp(from, until);
+        let cached = visible
+            .tails
+            .first(group)
+            .unwrap_or(until)
+            .clamp(from, until);
         if cached > from {
             Counters::add(&self.counters.log_reads_from_disk, 1);
-            self.plan(&mut front, group, from..cached, &mut budget, &mut runs)?;
+            self.plan(&mut visible, group, from..cached, &mut budget, &mut runs)?;
             next = runs.last().map_or(from, Run::next);
         }
         let mut cached_entries = Vec::new();
         if next == cached {
-            cached_entries = front
+            cached_entries = visible
                 .tails
                 .read(group, next, until, |bytes| budget.fits(bytes));
         }
-        drop(front);
+        drop(visible);
 
         let mut entries = Vec::new();
         for run in runs {
@@ -286,23 +294,23 @@ impl LogStore for Shared {
     }
 
     fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: Done) {
-        self.writing_call(done, |front, _| {
+        self.writing_call(done, |visible, _| {
             record::check_size(Address::Record { group, name }, &value)?;
-            front.records.insert((group, name), value.clone());
+            visible.records.insert((group, name), value.clone());
             Ok(Change::Record { group, name, value })
         });
     }
 
     fn get_record(&self, group: u64, name: &'static str) -> Result<Option<Bytes>, StorageError> {
-        let mut front = self.open_front()?;
-        if let Some(value) = front.records.get(&(group, name)) {
+        let mut visible = self.open_front()?;
+        if let Some(value) = visible.records.get(&(group, name)) {
             return Ok(Some(value.clone()));
         }
-        let Some(location) = front.index.record(group, name) else {
+        let Some(location) = visible.index.record(group, name) else {
             return Ok(None);
         };
-        let file = front.segments.get(&self.disk, location.segment)?;
-        drop(front);
+        let file = visible.segments.get(&self.disk, location.segment)?;
+        drop(visible);
         self.stored(&file, location)
             .and_then(|stored| record::decode(Address::Record { group, name }, stored))
             .inspect_err(|error| self.damage.note(error))
