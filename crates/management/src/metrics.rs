@@ -207,7 +207,7 @@ async fn clients(out: &mut Exposition, node: &Arc<Node>) {
     let name = "rabbitmq_connection_outgoing_bytes_total";
     out.counter(name, "Bytes sent to clients", process.sent_bytes);
     messages(out, &process.stats);
-    intake(out, &node.intake());
+    intake(out, &node.counters().intake());
     let name = "warren_queue_writes_denied_total";
     let help = "Queues that messages did not go to because their publishers may not write to them";
     out.counter(name, help, node.queue_writes_denied());
@@ -469,7 +469,7 @@ fn commits(out: &mut Exposition, node: &Node) {
     let name = "warren_commit_seconds";
     let help = "From the proposal until it is committed and applied: of changes that clients asked of this node (metadata), until every node that may route has made them; of entries of the shards that this node leads (shards)";
     out.family(name, "histogram", help);
-    let (metadata, shards) = node.commit_latency();
+    let (metadata, shards) = node.counters().commit_latency();
     out.histogram(name, ("group", "metadata"), &metadata);
     out.histogram(name, ("group", "shards"), &shards);
 }

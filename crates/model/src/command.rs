@@ -190,6 +190,9 @@ pub enum Command {
         /// A [`Level`](crate::Level).
         level: u8,
     },
+    /// Changes nothing. Like any command it is answered when every node that routes has applied it,
+    /// and so all that its proposer knew.
+    Barrier,
 }
 
 /// What is said of a virtual host.

@@ -116,6 +116,7 @@ impl TryFrom<Command> for Definition {
             | Command::DrainNode { .. }
             | Command::DeleteParameter(_)
             | Command::Import { .. }
+            | Command::Barrier
             | Command::RaiseLevel { .. } => return Err(Box::new(command)),
         })
     }

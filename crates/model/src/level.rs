@@ -8,12 +8,13 @@
 //! |---|---|
 //! | 1 | what every release knows |
 //! | 2 | [`Command::Import`] and [`Command::RaiseLevel`]; a node asks whether the cluster has gone on without a break before it comes up |
-//! | 3 | two nodes that both know it tell each other which editions of their data there are; the patterns of policies may look around; a policy passes over queues whose type lacks one of its keys; direct replies; queues obey their rules |
+//! | 3 | two nodes that both know it tell each other which editions of their data there are; the patterns of policies may look around; a policy passes over queues whose type lacks one of its keys; direct replies; queues obey their rules; [`Command::Barrier`] |
 //!
 //! Whoever adds a command or a request gives it the next level, in the release that brings it. A form that is there never changes:
 //! `golden` tests hold it to its bytes.
 
 use crate::command::Command;
+use crate::{QueueId, SessionId};
 
 /// A level.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -30,6 +31,10 @@ impl Level {
     pub const CONTINUITY: Level = Level(2);
     /// From here on nodes send each other direct replies.
     pub const DIRECT_REPLIES: Level = Level(3);
+    /// From here on [`Command::Barrier`] may be proposed.
+    pub const BARRIERS: Level = Level(3);
+    /// From here on nodes answer inquiries for the page's history and the lag of replicas.
+    pub const HISTORY: Level = Level(3);
     /// From here on a node knows what the edition of a node's data is.
     pub const EDITIONS: Level = Level(3);
     /// From here on queues obey their [`crate::Rules`], and shards' entries carry times and marks.
@@ -84,6 +89,22 @@ impl Command {
             | Command::SetUserLimit { .. } => Level::FIRST,
             Command::Import { .. } => Level::IMPORTS,
             Command::RaiseLevel { .. } => Level(2),
+            Command::Barrier => Level::BARRIERS,
+        }
+    }
+
+    /// [`Command::Barrier`] in the form that a cluster of this level reads. Before it was a command
+    /// of its own, it was the deletion of a queue that cannot be there.
+    #[must_use]
+    pub fn barrier_at(level: Level, vhost: &str, session: SessionId) -> Self {
+        if level >= Level::BARRIERS {
+            return Self::Barrier;
+        }
+        Self::DeleteQueue {
+            vhost: vhost.to_owned(),
+            name: String::new(),
+            only: Some(QueueId::default()),
+            session,
         }
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! Flow: [`Node::start`] opens the storage's identity, the metadata group and the links; [`Node::serve`] runs one client connection. A publish goes from
 //! its session ([`sessions`]) to the lane of its queue's owner ([`lanes`]) and from there to the consumer's session.
+//! Imports go one way: [`operators`] → [`shards`] → [`lanes`] → [`sessions`] → [`access`] →
+//! [`directory`] → [`counters`]. [`node`] holds their state and carries messages between them.
 //! Seams: the storage, the UDP network and the byte stream of a client are given by the caller; time is tokio's, randomness comes from one seed.
 //! Invariants: a node routes only while it holds its lease; a session's traffic to one queue is never reordered; memory a connection is bounded.
 
@@ -10,11 +12,15 @@
 mod access;
 mod alarms;
 mod config;
+mod counters;
+mod directory;
+mod inquiry;
 mod lanes;
 mod node;
 mod operators;
 mod sessions;
 mod shards;
+pub mod spans;
 #[cfg(test)]
 mod testing;
 mod wire;
@@ -25,26 +31,28 @@ pub use access::login_counts::{LoginCount, LoginOver};
 pub use access::tickets::{Ticket, TicketError};
 pub use alarms::{FreeDisk, Low};
 pub use config::{Config, Files, Settings, ShardLogs};
+pub use counters::Counters;
+pub use counters::intake::Intake;
+pub use counters::latency::Latency;
+pub use counters::meter::{MessageStats, Rated, add_stats};
+pub use counters::queue_rows::QueueStats;
+pub use directory::owners::leader_among;
+pub use directory::ownership::Ownership;
+pub use inquiry::{Detail, Observed};
 pub use node::{CLUSTER_NAME, Node, NodeError};
 pub use operators::counts::QueueCounts;
 pub use operators::history::{Busiest, Figures, Load, Sample};
-pub use operators::intake::Intake;
-pub use operators::latency::Latency;
-pub use operators::meter::{MessageStats, Rated, add_stats};
-pub use operators::observe::{LinkStatus, LinkTraffic, NodeInfo, Observed};
-pub use operators::queue_rows::QueueStats;
+pub use operators::process::{LinkStatus, LinkTraffic, NodeInfo};
+pub use operators::shelves;
 pub use operators::table_diff::{Described, Difference, TableDiff, TableDigest};
 pub use operators::vhosts::VhostTotals;
-pub use operators::{shelves, spans};
 pub use sessions::publisher::Draft;
 pub use sessions::publisher::single::{PublishError, publish};
 pub use sessions::registry::{
-    Certificate, ChannelInfo, ConnectionInfo, ConsumerInfo, Detail, Live, Origin, TlsPeer,
+    Certificate, ChannelInfo, ConnectionInfo, ConsumerInfo, Live, Origin, TlsPeer,
 };
 pub use shards::moves::ReplicaMove;
 pub use shards::older_data::Remedy;
-pub use shards::owners::leader_among;
-pub use shards::ownership::Ownership;
 pub use shards::quorum_critical::InNeed;
 pub use warren_consensus::{ShardStatus, Standing};
 pub use warren_model::command::PasswordHashing;

@@ -6,12 +6,14 @@
 
 mod exclusives;
 mod first_start;
+mod proposing;
 mod sending;
 mod start;
 mod wiring;
 
 use first_start::random_bytes;
 pub(crate) use first_start::store_incarnation;
+pub(crate) use proposing::COMMAND_DEADLINE;
 
 use crate::access::denials::Denials;
 use crate::access::limits::InUse;
@@ -21,20 +23,16 @@ use crate::access::roster::Roster;
 use crate::access::tickets::Tickets;
 use crate::alarms::Alarms;
 use crate::config::{Config, Settings};
-use crate::lanes::{BACKED_WITHIN, LaneMessage};
-use crate::operators::churn::Churn;
+use crate::counters::Counters;
+use crate::directory::leaders::{Leader, Leaders, Reattaching};
+use crate::directory::owners::{Address, CurrentOwners, Owners, lane_of, lane_of_shard};
+use crate::lanes::LaneMessage;
 use crate::operators::history::History;
-use crate::operators::intake::Intake;
-use crate::operators::latency::{CommitLatency, Latency};
-use crate::operators::meter::{MessageStats, Meter};
-use crate::operators::traffic::Traffic;
 use crate::sessions::connection::Inbox;
 use crate::sessions::registry::{Certificate, Origin, Registry};
 use crate::sessions::replies::Recipients;
-use crate::shards::leaders::{Leader, Leaders, Reattaching};
+use crate::shards::desk::Desk;
 use crate::shards::older_data::Remedy;
-use crate::shards::owners::{Address, CurrentOwners, Owners, lane_of, lane_of_shard};
-use crate::wire::LastLog;
 use base64::Engine;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -46,13 +44,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use warren_consensus::{Metadata, OpenError, Shards};
 use warren_model::command::Place;
 use warren_model::{Incarnation, NodeId, QueueRef, SessionId, ShardId};
 use warren_routing::Table;
-use warren_session::{Identity, MessageCounts};
+use warren_session::Identity;
 use warren_storage::{Storage, StorageError, StorageStats};
 use warren_transport::{StartError, Transport};
 
@@ -100,14 +98,7 @@ pub struct Node {
     leaders: Leaders,
     /// Nodes that are linked now.
     linked: RwLock<BTreeSet<NodeId>>,
-    /// Wakes the placer of the shards.
-    keeper_kick: Notify,
-    /// Who wants to lead a shard that this node leads, and when it said so last.
-    wants: Mutex<BTreeMap<ShardId, (NodeId, tokio::time::Instant)>>,
-    /// Shards whose leaders have said that this node's replica is no member any more.
-    released: Mutex<BTreeMap<ShardId, LastLog>>,
-    /// Replicas in the storage that are not open yet; none until the placer has looked.
-    unopened: Mutex<Option<usize>>,
+    pub(crate) placer: Desk,
     owners: OnceLock<CurrentOwners>,
     roster: OnceLock<Roster>,
     lanes: Vec<mpsc::UnboundedSender<LaneMessage>>,
@@ -120,25 +111,17 @@ pub struct Node {
     /// Client connections, for operators.
     registry: Registry,
     recipients: Recipients,
-    /// What clients did with messages.
-    messages: Mutex<Meter<MessageCounts>>,
-    churn: Churn,
-    commits: Arc<CommitLatency>,
+    counters: Counters,
     login_counts: LoginCounts,
     pub(crate) tickets: Tickets,
     pub(crate) history: History,
     denials: Denials,
-    /// What clients publish to exchanges.
-    traffic: Traffic,
-    intake: Mutex<Intake>,
     logins: Logins,
     in_use: InUse,
     certificates: RwLock<Vec<Certificate>>,
     started: Instant,
     /// A reset after having been counted out is under way.
     resetting: AtomicBool,
-    /// What is to be done about data that is older than it was.
-    remedy: OnceLock<Remedy>,
     stopping: AtomicBool,
     /// Where lanes and sessions run.
     work: Handle,
@@ -175,9 +158,9 @@ impl Node {
 
     async fn unboxed_shutdown(self: &Arc<Self>) {
         self.stopping.store(true, Ordering::Release);
-        self.keeper_kick.notify_one();
+        self.placer.wake();
         self.in_use.kick();
-        self.hand_all_shards_over().await;
+        crate::shards::hand_over::all(self).await;
         self.broadcast(|| {
             Inbox::Close("broker forced connection closure with reason 'shutdown'".into())
         });
@@ -261,38 +244,9 @@ impl Node {
         self.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// What this node's clients did with messages since it was started.
-    pub(crate) fn message_stats(&self) -> MessageStats {
-        self.messages.lock().stats(Instant::now())
-    }
-
-    pub(crate) fn churn(&self) -> &Churn {
-        &self.churn
-    }
-
-    pub(crate) fn commits(&self) -> &Arc<CommitLatency> {
-        &self.commits
-    }
-
-    /// How long changes that clients asked of this node took until they were made, and entries of the shards that it leads until it applied them.
-    pub fn commit_latency(&self) -> (Latency, Latency) {
-        (self.commits.metadata.read(), self.commits.shards.read())
-    }
-
-    /// Totals of all that this node's clients have published.
-    pub fn intake(&self) -> Intake {
-        *self.intake.lock()
-    }
-
-    pub(crate) fn count_intake(&self, more: Intake) {
-        *self.intake.lock() += more;
-    }
-
-    /// A client did something with messages.
-    pub(crate) fn count_messages(&self, counts: MessageCounts, at: Instant) {
-        let mut messages = self.messages.lock();
-        messages.tick(at);
-        messages.now += counts;
+    /// Its counts since its start.
+    pub fn counters(&self) -> &Counters {
+        &self.counters
     }
 
     /// The session that stands for the node itself in commands.
@@ -316,10 +270,6 @@ impl Node {
 
     pub(crate) fn denials(&self) -> &Denials {
         &self.denials
-    }
-
-    pub(crate) fn traffic(&self) -> &Traffic {
-        &self.traffic
     }
 
     /// How often a message did not go to a queue because its publisher may not write to that, since the node was started.
@@ -415,12 +365,7 @@ impl Node {
     /// If this node's data is older than it was, since a copy of it was put back: what is to be
     /// done about it, once that is known. It takes part in nothing until then.
     pub fn remedy(&self) -> Option<Remedy> {
-        self.remedy.get().copied()
-    }
-
-    pub(crate) fn set_remedy(&self, remedy: Remedy) {
-        // There is one a process.
-        let _ = self.remedy.set(remedy);
+        self.placer.remedy.get().copied()
     }
 
     /// What the storage has done since it was opened.
@@ -442,57 +387,6 @@ impl Node {
         }
     }
 
-    /// This node has just begun or ceased to lead a shard: what others wanted before does not count any more.
-    pub(crate) fn forget_wants(&self, shard: ShardId) {
-        self.wants.lock().remove(&shard);
-    }
-
-    /// Whether a node has said of late that it wants to lead a shard.
-    pub(crate) fn is_wanted_by(&self, shard: ShardId, node: NodeId, within: Duration) -> bool {
-        let wants = self.wants.lock();
-        wants
-            .get(&shard)
-            .is_some_and(|(who, at)| *who == node && at.elapsed() <= within)
-    }
-
-    /// Shards whose leaders have said, since this was last asked, that this node's replica is no member any more, with what its log was then.
-    pub(crate) fn take_released(&self) -> BTreeMap<ShardId, LastLog> {
-        std::mem::take(&mut *self.released.lock())
-    }
-
-    pub(crate) fn set_unopened(&self, replicas: usize) {
-        *self.unopened.lock() = Some(replicas);
-    }
-
-    /// Shards of which this node has a replica, open or not; none until it has looked.
-    pub(crate) fn held(&self) -> Option<u64> {
-        let unopened = (*self.unopened.lock())?;
-        Some((self.shards().shards().len() + unopened) as u64)
-    }
-
-    /// Whether this node leads a shard of which another node is no member (any more), and should not become one.
-    fn has_removed(&self, shard: ShardId, node: NodeId) -> bool {
-        let table = self.metadata().table().read();
-        let is_placed = table
-            .placement(shard)
-            .is_none_or(|placed| placed.replicas.contains(&node));
-        drop(table);
-        !is_placed
-            && self.shards().status(shard).is_some_and(|status| {
-                status.leading.is_some()
-                    && !status.changing
-                    && !status.voters.contains(&node)
-                    && !status.learners.contains(&node)
-            })
-            // A later leader may have made it a member again.
-            && self.shards().backed_within(shard, BACKED_WITHIN)
-    }
-
-    /// Wakes the placer of the shards.
-    pub(crate) fn keeper_kick(&self) -> &Notify {
-        &self.keeper_kick
-    }
-
     /// Nodes that are linked now.
     pub(crate) fn linked(&self) -> Vec<NodeId> {
         self.linked.read().iter().copied().collect()
@@ -502,7 +396,7 @@ impl Node {
     pub(crate) fn resigned(&self, shard: ShardId, term: u64) {
         let node = self.id;
         self.leaders.resigned(shard, Leader { term, node });
-        self.keeper_kick.notify_one();
+        self.placer.wake();
     }
 
     /// A shard's replica cannot go on: it takes part no more while this process runs. What it has acknowledged and voted for stays, since the others count on it.
@@ -595,7 +489,7 @@ impl Node {
                 self.to_all_lanes(|| LaneMessage::PeerGone(node, Some(ended)));
             }
         }
-        self.keeper_kick.notify_one();
+        self.placer.wake();
         self.broadcast(|| Inbox::MembersChanged);
         if self.metadata().is_marked_down()
             && !self.stopping.load(Ordering::Acquire)

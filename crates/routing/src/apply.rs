@@ -223,6 +223,7 @@ impl Table {
                 self.raise_level(Level(*level), applied);
                 Ok(())
             }
+            Command::Barrier => Ok(()),
             Command::Import { .. } => unreachable!("applied by the caller, which has its ids"),
         };
         done.map_or_else(Outcome::Refused, |()| Outcome::Done)

@@ -5,7 +5,7 @@
 mod world;
 
 use warren_model::command::{DeclareExchange, DeclareQueue, Place};
-use warren_model::{Command, Incarnation, NodeId, Outcome, SessionId, ShardId};
+use warren_model::{Command, Incarnation, Level, NodeId, Outcome, SessionId, ShardId};
 use warren_protocol::OwnedValue;
 use warren_routing::{Check, Event, Table};
 use world::{
@@ -674,4 +674,16 @@ fn a_shard_has_the_replicas_that_the_most_demanding_of_its_queues_asks_for() {
         });
         assert_eq!(sizes(&world), [0, left, u32::MAX], "without {name}");
     }
+}
+
+#[test]
+fn a_barrier_changes_nothing_in_the_form_of_any_level() {
+    let mut world = World::new();
+    let before = world.table.digest();
+    for level in [Level::FIRST, Level::NEWEST] {
+        let barrier = Command::barrier_at(level, "/", ME);
+        assert_eq!(barrier.level(), level.min(Level::BARRIERS));
+        world.done(barrier);
+    }
+    assert_eq!(world.table.digest(), before);
 }

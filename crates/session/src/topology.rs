@@ -34,7 +34,7 @@ impl Channel {
                 (40, 10),
                 m.no_wait,
                 Waiting::Declared(ok),
-                settled_everywhere(core),
+                Request::Propose(Command::Barrier),
                 host,
             );
         }
@@ -290,7 +290,10 @@ impl Channel {
             let (waiting, request) = if host.is_queue_known_everywhere(&name) {
                 (Waiting::Counts(name), Request::Count(queue))
             } else {
-                (Waiting::Barrier(name, queue), settled_everywhere(core))
+                (
+                    Waiting::Barrier(name, queue),
+                    Request::Propose(Command::Barrier),
+                )
             };
             return self.ask(core, Class::Alone, (50, 10), false, waiting, request, host);
         }
@@ -421,7 +424,7 @@ impl Channel {
                     (50, 40),
                     m.no_wait,
                     Waiting::Declared(ok),
-                    settled_everywhere(core),
+                    Request::Propose(Command::Barrier),
                     host,
                 )
             }
@@ -435,16 +438,6 @@ fn refuse_address(binding: &Binding) -> Option<Check> {
     let text = "cannot bind or unbind to a volatile (direct reply-to) queue";
     matches!(&binding.destination, Destination::Queue(name) if is_address(name))
         .then(|| Check::Refused(Refusal::access_refused(text)))
-}
-
-/// Changes nothing, and is answered when every node that routes knows all that this one knows: a change is answered only then, and all before it are made by then.
-fn settled_everywhere(core: &Core) -> Request {
-    Request::Propose(Command::DeleteQueue {
-        vhost: core.vhost.clone(),
-        name: String::new(),
-        only: Some(QueueId::default()),
-        session: core.session,
-    })
 }
 
 /// A name as it is meant where things are declared, bound or deleted: RabbitMQ drops line breaks there, and nowhere else.

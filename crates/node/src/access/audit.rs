@@ -4,16 +4,10 @@
 //! come and go are in that of the metadata group's leader of the time. What else the broker does by itself (queues that are deleted with their connection or last consumer) is nobody's
 //! deed and is not in it. Secrets are not either.
 
-use crate::node::Node;
-use crate::operators::churn::Churned;
-use crate::operators::spans;
-use crate::sessions::registry::ConnectionInfo;
+use crate::spans;
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::time::Duration;
-use tokio::time::Instant;
 use tracing::Span;
-use warren_consensus::{ProposeError, Proposed};
+use warren_consensus::{ProposeError, Proposed, SharedTable};
 use warren_model::command::{Destination, Policy};
 use warren_model::{Command, Definition, NodeId, Outcome, QueueId};
 use warren_routing::Table;
@@ -86,7 +80,7 @@ pub(crate) fn queue_write_denied(who: &Who, vhost: &str, exchange: &str, queue: 
     );
 }
 
-/// Somebody asks for what it may not do, so that nothing is proposed. `action` is as [`Node::propose_for`] would record it, or, of a request to the HTTP API, its method;
+/// Somebody asks for what it may not do, so that nothing is proposed. `action` is as [`crate::Node::propose_for`] would record it, or, of a request to the HTTP API, its method;
 /// `object` what it is about.
 pub fn change_refused(who: &Who, action: &str, vhost: &str, object: &str, reason: &str) {
     let Who { user, peer, via } = who;
@@ -100,54 +94,43 @@ pub fn queue_changed(who: &Who, action: &str, vhost: &str, object: &str, detail:
 }
 
 /// Somebody closes a client's connection; `outcome` is what came of it.
-pub fn connection_closed(who: &Who, connection: &ConnectionInfo, reason: &str, outcome: &str) {
+pub(crate) fn connection_closed(
+    who: &Who,
+    (name, vhost, of_user): (&str, &str, &str),
+    reason: &str,
+    outcome: &str,
+) {
     let Who { user, peer, via } = who;
-    let ConnectionInfo { name, vhost, .. } = connection;
-    let detail = format!("connection of user {}", connection.user);
+    let detail = format!("connection of user {of_user}");
     tracing::info!(target: TARGET, event = "change", user, peer, via, action = "connection.close", vhost, object = name, detail, outcome, reason);
 }
 
-impl Node {
-    /// Proposes what somebody asks for, within the call, and records what came of it.
-    pub fn propose_for(
-        &self,
-        who: &dyn Fn() -> Who,
-        command: Command,
-        deadline: Duration,
-    ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + use<> {
-        let is_told = is_on() || spans::are_on();
-        let deed = is_told.then(|| Deed::of(&command)).flatten();
-        let deed = deed.map(|deed| deed.with_name(&command, &self.metadata().table().read()));
-        let record = deed.map(|deed| (who(), deed.span(), deed));
-        self.churn()
-            .count(Churned::QueueDeclared, declared(&command));
-        let since = Instant::now();
-        let proposed = self.metadata().propose(command, deadline);
-        let commits = self.commits().clone();
-        async move {
-            let result = proposed.await;
-            if result.is_ok() {
-                commits.metadata.add(since.elapsed());
-            }
-            if let Some((who, span, deed)) = record {
-                let outcome = deed.record(&who, &result);
-                span.record("outcome", outcome);
-            }
-            result
-        }
-    }
+/// A change that somebody has asked for, until its outcome is known.
+pub(crate) struct Asked {
+    who: Who,
+    deed: Deed,
+    span: Span,
 }
 
-/// How many queues a command declares.
-fn declared(command: &Command) -> u64 {
-    if let Command::DeclareQueue(_) = command {
-        return 1;
+impl Asked {
+    /// None if nobody listens, or if the command is nobody's deed.
+    pub(crate) fn of(
+        who: &dyn Fn() -> Who,
+        command: &Command,
+        table: &SharedTable,
+    ) -> Option<Self> {
+        let is_told = is_on() || spans::are_on();
+        let deed = is_told
+            .then(|| Deed::of(command))??
+            .with_name(command, &table.read());
+        let (who, span) = (who(), deed.span());
+        Some(Self { who, deed, span })
     }
-    let Command::Import { definitions } = command else {
-        return 0;
-    };
-    let queues = definitions.iter();
-    queues.filter(|d| matches!(d, Definition::Queue(_))).count() as u64
+
+    pub(crate) fn record(self, result: &Result<Proposed, ProposeError>) {
+        let outcome = self.deed.record(&self.who, result);
+        self.span.record("outcome", outcome);
+    }
 }
 
 impl Deed {
@@ -207,8 +190,9 @@ impl Deed {
             | Command::NodeDown { .. }
             | Command::SessionClosed { .. }
             | Command::PlaceShards { .. }
+            | Command::Barrier
             | Command::RaiseLevel { .. } => None,
-            // Who deletes a queue that is not there waits for the others, and changes nothing.
+            // A barrier in its older form.
             Command::DeleteQueue { only: Some(id), .. } if *id == QueueId::default() => None,
             Command::NodeForgotten { node } => {
                 Self::new("node.forget", "", &node.to_string(), nothing())

@@ -2,8 +2,8 @@
 //!
 //! A login over HTTP counts with each request, since each brings a password. A session that the HTTP API opens for a request counts no second time.
 
+use crate::inquiry::Inquiry;
 use crate::node::Node;
-use crate::operators::observe::Question;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ impl Node {
         node: NodeId,
         deadline: Duration,
     ) -> Option<BTreeMap<String, LoginCount>> {
-        self.ask(node, &Question::Logins, Instant::now() + deadline)
+        self.ask(node, &Inquiry::Logins, Instant::now() + deadline)
             .await
     }
 
@@ -91,7 +91,7 @@ impl Node {
         node: NodeId,
         deadline: Duration,
     ) -> Option<()> {
-        self.ask(node, &Question::ForgetLogins, Instant::now() + deadline)
+        self.ask(node, &Inquiry::ForgetLogins, Instant::now() + deadline)
             .await
     }
 }

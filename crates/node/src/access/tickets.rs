@@ -6,8 +6,8 @@
 //! as soon as the password changes or the user goes. Other nodes ask the issuer, since a load
 //! balancer may send each request elsewhere. Tickets end with their issuer's process.
 
+use crate::inquiry::{Inquiry, TicketId};
 use crate::node::Node;
-use crate::operators::observe::Question;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
@@ -23,9 +23,6 @@ use warren_model::NodeId;
 
 /// Tickets of one user at one node. One more ends the one that would end first.
 const OF_USER_MAX: usize = 64;
-
-/// A ticket's name among nodes. The key cannot be derived from it.
-pub(crate) type TicketId = [u8; 32];
 
 /// The secret that a client shows instead of a password.
 #[derive(Clone)]
@@ -160,7 +157,7 @@ impl Node {
         if issuer != self.id() && is_up != Some(true) {
             return Err(TicketError::Ended);
         }
-        let (question, until) = (Question::Ticket { id, revoke }, Instant::now() + deadline);
+        let (question, until) = (Inquiry::Ticket { id, revoke }, Instant::now() + deadline);
         let answer: Option<Option<Stub>> = self.ask(issuer, &question, until).await;
         answer
             .ok_or(TicketError::IssuerSilent)?

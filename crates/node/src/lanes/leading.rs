@@ -72,7 +72,7 @@ impl Lane {
             hosted.applied_entry(entry.index, &entry.payload);
             self.lead(realm, |leader, turn| {
                 if let Some(took) = leader.applied((entry.term, &entry.payload), &effects, turn) {
-                    node.commits().shards.add(took);
+                    node.counters().commits.shards.add(took);
                 }
             });
         }
@@ -115,7 +115,7 @@ impl Lane {
             }
         });
         self.check_backing();
-        node.forget_wants(shard);
+        node.placer.forget_wants(shard);
         // First this, so that the lane is told of each queue that the table gets behind its look.
         node.announce(shard, term);
         self.revise(realm);

@@ -1,7 +1,7 @@
 //! What a lane is sent.
 
 use super::{Hosted, Realm};
-use crate::operators::counts::Told;
+use crate::counters::queue_rows::Told;
 use crate::wire::ToOwner;
 use bytes::Bytes;
 use tokio::sync::oneshot;

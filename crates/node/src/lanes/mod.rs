@@ -11,19 +11,21 @@ mod checkpoints;
 mod dead_letters;
 mod deleting;
 mod early;
+mod from_group;
 mod leading;
 mod message;
 mod replica;
 pub(crate) mod state_keys;
 mod world;
 
+pub(crate) use from_group::open_replica;
 pub(crate) use leading::BACKED_WITHIN;
 pub(crate) use message::{LaneMessage, ShardMessage};
 pub(crate) use replica::Hosted;
 
+use crate::counters::queue_rows::Told;
+use crate::directory::owners::{lane_of, lane_of_shard};
 use crate::node::Node;
-use crate::operators::counts::Told;
-use crate::shards::owners::{lane_of, lane_of_shard};
 use crate::wire::{Answer, Ask, Question, ToOwner};
 use dead_letters::Forwarder;
 use early::Early;
@@ -43,8 +45,6 @@ use world::LaneWorld;
 const TURN_MAX: usize = 128;
 /// A lane with a deadline looks at the wall clock this often at least: that may be set.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
-/// How long a change of the table may take.
-pub(crate) const COMMAND_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The queues of one leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

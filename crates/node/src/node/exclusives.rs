@@ -1,7 +1,7 @@
 //! The exclusive queues of sessions that have ended.
 
 use super::{Node, UnderWay};
-use crate::lanes::COMMAND_DEADLINE;
+use crate::node::COMMAND_DEADLINE;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;

@@ -2,12 +2,15 @@
 
 use super::Node;
 use crate::alarms::Low;
+use crate::directory::leaders::Leader;
+use crate::directory::owners::{Address, lane_of_shard};
 use crate::lanes::LaneMessage;
 use crate::lanes::ShardMessage;
+use crate::operators::observe;
 use crate::sessions::connection::Inbox;
-use crate::shards::leaders::Leader;
-use crate::shards::owners::{Address, lane_of_shard};
+use crate::shards::placer;
 use crate::wire::{ToNode, ToOwner, ToSession, encode_to_node, encode_to_owner, encode_to_session};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use warren_model::{NodeId, SessionId, ShardId};
 use warren_transport::TrafficClass;
@@ -47,20 +50,13 @@ impl Node {
                 self.to_shard(shard, ShardMessage::Reattached { node: from, term });
             }
             ToNode::Low { memory, disk } => self.peer_is_low(from, Some(Low { memory, disk })),
-            ToNode::Wants { shard } => {
-                let now = tokio::time::Instant::now();
-                self.wants.lock().insert(shard, (from, now));
-                self.keeper_kick.notify_one();
-            }
+            ToNode::Wants { shard } => self.placer.note_want(shard, from),
             ToNode::Holds { shard, last_log } => {
-                if self.has_removed(shard, from) {
+                if placer::has_removed(self, shard, from) {
                     self.send_to_node(from, ToNode::Released { shard, last_log });
                 }
             }
-            ToNode::Released { shard, last_log } => {
-                self.released.lock().insert(shard, last_log);
-                self.keeper_kick.notify_one();
-            }
+            ToNode::Released { shard, last_log } => self.placer.note_released(shard, last_log),
             ToNode::Usage(usage) => self.in_use.heard(from, Some(usage)),
         }
     }
@@ -120,6 +116,15 @@ impl Node {
                 let _ = inbox.send(Inbox::Owner(event));
             }
         }
+    }
+
+    /// Answers an inquiry of this node's own.
+    // Boxed, or each crate that inquires compiles every answer once more.
+    pub(crate) fn answer_own(
+        self: &Arc<Self>,
+        inquiry: serde_json::Value,
+    ) -> BoxFuture<'_, Option<Vec<u8>>> {
+        Box::pin(observe::answer_to(self, inquiry))
     }
 
     pub(crate) fn broadcast(&self, message: impl Fn() -> Inbox) {

@@ -11,16 +11,15 @@ use crate::access::roster::Roster;
 use crate::access::tickets::Tickets;
 use crate::alarms::Alarms;
 use crate::config::Config;
+use crate::counters::Counters;
+use crate::directory::leaders::Leaders;
+use crate::directory::owners::{CurrentOwners, LANES};
 use crate::lanes::Lane;
-use crate::operators::churn::Churn;
 use crate::operators::history::History;
-use crate::operators::meter::Meter;
-use crate::operators::traffic::Traffic;
 use crate::sessions::registry::Registry;
 use crate::sessions::replies::Recipients;
-use crate::shards::leaders::Leaders;
-use crate::shards::owners::{CurrentOwners, LANES};
-use crate::shards::replicas::Placer;
+use crate::shards::desk::Desk;
+use crate::shards::placer::Placer;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -29,7 +28,7 @@ use rand::{RngCore, SeedableRng};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use warren_consensus::{Editions, Metadata, Shards, ShardsConfig};
 use warren_model::command::PasswordHashing;
@@ -96,10 +95,7 @@ impl Node {
             shards: Shards::new(ShardsConfig::new(id, shards_seed), editions.clone()),
             leaders: Leaders::default(),
             linked: RwLock::default(),
-            keeper_kick: Notify::new(),
-            wants: Mutex::default(),
-            released: Mutex::default(),
-            unopened: Mutex::default(),
+            placer: Desk::default(),
             owners: OnceLock::new(),
             roster: OnceLock::new(),
             lanes,
@@ -111,21 +107,16 @@ impl Node {
             alarms: Alarms::default(),
             registry: Registry::default(),
             recipients: Recipients::default(),
-            messages: Mutex::new(Meter::new(Instant::now())),
-            churn: Churn::new(Instant::now()),
-            commits: Arc::default(),
+            counters: Counters::new(Instant::now()),
             login_counts: LoginCounts::default(),
             tickets: Tickets::default(),
             history: History::default(),
             denials: Denials::default(),
-            traffic: Traffic::default(),
-            intake: Mutex::default(),
             logins: Logins::new(login_key),
             in_use: InUse::default(),
             certificates: RwLock::default(),
             started: Instant::now(),
             resetting: AtomicBool::new(false),
-            remedy: OnceLock::new(),
             stopping: AtomicBool::new(false),
             work,
             config,

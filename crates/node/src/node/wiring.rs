@@ -2,8 +2,8 @@
 
 use super::Node;
 use crate::access::audit;
+use crate::counters::churn::Churned;
 use crate::lanes::{LaneMessage, lane_at};
-use crate::operators::churn::Churned;
 use crate::sessions::connection::Inbox;
 use crate::sessions::replies;
 use crate::wire::{FromPeer, ToNode, decode_from_peer, decode_to_session};
@@ -30,7 +30,9 @@ impl Hooks for Wiring {
         for event in events {
             match event {
                 Event::QueueDeleted { id, .. } => deleted.push(*id),
-                Event::ExchangeDeleted { vhost, name } => node.traffic.deleted(vhost, name),
+                Event::ExchangeDeleted { vhost, name } => {
+                    node.counters.traffic.deleted(vhost, name)
+                }
                 Event::UserDeleted { name } => {
                     node.broadcast(|| Inbox::UserDeleted(name.clone()));
                     node.registry.cut_off(|info| info.user == *name);
@@ -41,7 +43,7 @@ impl Hooks for Wiring {
                 }
                 Event::MembersChanged { .. } => members = true,
                 Event::LimitsChanged => node.in_use.kick(),
-                Event::ShardMoved { .. } | Event::ShardsPlaced => node.keeper_kick.notify_one(),
+                Event::ShardMoved { .. } | Event::ShardsPlaced => node.placer.wake(),
                 Event::QueueCreated { id, place } => {
                     created += 1;
                     let owner = match *place {
@@ -60,9 +62,11 @@ impl Hooks for Wiring {
             }
         }
         if created + deleted.len() > 0 && node.metadata().leader() == Some(node.id) {
-            node.churn.count(Churned::QueueCreated, created as u64);
+            node.counters
+                .churn
+                .count(Churned::QueueCreated, created as u64);
             let gone = deleted.len() as u64;
-            node.churn.count(Churned::QueueDeleted, gone);
+            node.counters.churn.count(Churned::QueueDeleted, gone);
         }
         if !deleted.is_empty() {
             node.to_all_lanes(|| LaneMessage::Deleted(deleted.clone()));
@@ -81,7 +85,7 @@ impl Hooks for Wiring {
             {
                 let table = node.metadata().table().read();
                 let is_there = |vhost: &str, name: &str| table.exchange(vhost, name).is_some();
-                node.traffic.retain(is_there);
+                node.counters.traffic.retain(is_there);
                 node.registry.cut_off(|info| {
                     table.user(&info.user).is_none() || !table.vhost_exists(&info.vhost)
                 });
@@ -122,7 +126,7 @@ impl Handler for Wiring {
             }
             node.tell_alarms(peer.node);
             node.tell_usage(peer.node);
-            node.keeper_kick.notify_one();
+            node.placer.wake();
         }
     }
 

@@ -1,10 +1,10 @@
 //! How many messages and consumers queues have, asked of their owners wherever they are: for listings.
 
+use crate::counters::queue_rows::{self, QueueStats, Told};
+use crate::directory::leaders::Leader;
+use crate::directory::ownership::Ownership;
 use crate::lanes::LaneMessage;
 use crate::node::Node;
-use crate::operators::queue_rows::{self, QueueStats};
-use crate::shards::leaders::Leader;
-use crate::shards::ownership::Ownership;
 use bytes::Bytes;
 use futures::future::join_all;
 use rkyv::rancor;
@@ -22,18 +22,6 @@ use warren_transport::{Frame, ReplyTo};
 /// How long a shard without a leader may hold up a listing. A hand-over takes less than a tenth of it.
 const CHANGING_HANDS_MAX: Duration = Duration::from_millis(500);
 const LOOK_AFTER: Duration = Duration::from_millis(5);
-
-/// What a lane says of one of its queues.
-pub(crate) type Counted = (QueueId, Counts, QueueStats);
-
-/// What a lane, or a whole node, says of its queues.
-#[derive(Debug, Default)]
-pub(crate) struct Told {
-    /// Shards that are led there. Of the queues of others nothing is said, whatever they hold.
-    pub(crate) led: Vec<ShardId>,
-    /// Queues that are in use.
-    pub(crate) queues: Vec<Counted>,
-}
 
 /// What owners say of their queues.
 #[derive(Debug, Default)]
@@ -248,7 +236,7 @@ pub(crate) fn answer(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shards::owners::Owners;
+    use crate::directory::owners::Owners;
     use warren_model::command::{DeclareQueue, NodeUp};
     use warren_model::{Command, Incarnation, Outcome, SessionId};
     use warren_routing::Applied;

@@ -6,7 +6,7 @@
 
 use crate::access::audit::Who;
 use crate::access::permissions::{Access, Permissions};
-use crate::lanes::COMMAND_DEADLINE;
+use crate::node::COMMAND_DEADLINE;
 use crate::node::Node;
 use crate::sessions::connection::Inbox;
 use crate::sessions::publisher::courier::{Courier, Fate, Parcel};

@@ -5,8 +5,8 @@
 //! Cost: equal tables cost nothing. Each of the three questions about unequal ones is a pass over the table under its lock, off the threads that serve.
 //! Bounds: answers have at most [`HASHES_MAX`] hashes, and at most [`DIFFERENCES_MAX`] differences are described.
 
+use crate::inquiry::Inquiry;
 use crate::node::Node;
-use crate::operators::observe::Question;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,7 +132,7 @@ impl Node {
             table.nodes().map(|known| known.id).collect()
         };
         diff.nodes.extend(everybody.iter().map(|id| (*id, None)));
-        let question = Question::Digest;
+        let question = Inquiry::Digest;
         let mut digests: Answers<TableDigest> = self
             .of_nodes(&everybody, &question, started + deadline)
             .await;
@@ -164,9 +164,9 @@ impl Node {
     async fn differences(self: &Arc<Self>, nodes: &[NodeId]) -> (Vec<Difference>, bool) {
         let until = Instant::now() + PASSES_DEADLINE;
         loop {
-            let sums: Answers<Sums> = self.of_nodes(nodes, &Question::Sums, until).await;
+            let sums: Answers<Sums> = self.of_nodes(nodes, &Inquiry::Sums, until).await;
             let (buckets, more) = differing_parts(&sums);
-            let question = Question::Hashes { buckets };
+            let question = Inquiry::Hashes { buckets };
             let hashes: Answers<Hashes> = self.of_nodes(nodes, &question, until).await;
             let complete = sums.len() == nodes.len() && hashes.len() == nodes.len();
             let before = sums.values().map(Indexed::index).next();
@@ -198,7 +198,7 @@ impl Node {
             if hashes.is_empty() {
                 continue;
             }
-            let question = Question::Describe { hashes };
+            let question = Inquiry::Describe { hashes };
             let answer: Option<Vec<Described>> = self.ask(*node, &question, until).await;
             described.extend(answer.unwrap_or_default().into_iter().map(|d| (d.hash, d)));
         }
@@ -227,7 +227,7 @@ impl Node {
     async fn of_nodes<T: DeserializeOwned>(
         self: &Arc<Self>,
         nodes: &[NodeId],
-        question: &Question,
+        question: &Inquiry,
         until: Instant,
     ) -> Answers<T> {
         let asked = nodes.iter().map(|node| self.ask(*node, question, until));

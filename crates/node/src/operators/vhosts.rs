@@ -1,10 +1,11 @@
 //! What is in virtual hosts: each node adds up its own queues and connections, so that an answer is as long as there are virtual hosts, however many queues there are.
 
+use crate::counters::meter::{MessageStats, Rated, add_stats};
+use crate::counters::queue_rows::QueueStats;
+use crate::inquiry::Detail;
+use crate::inquiry::{Inquiry, Observed};
 use crate::node::Node;
-use crate::operators::meter::{MessageStats, Rated, add_stats};
-use crate::operators::observe::{LIVE_DEADLINE, Observed, Question};
-use crate::operators::queue_rows::QueueStats;
-use crate::sessions::registry::Detail;
+use crate::operators::observe::LIVE_DEADLINE;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,7 +58,7 @@ impl Node {
     ) -> (BTreeMap<String, VhostTotals>, Observed<()>) {
         let until = Instant::now() + deadline;
         let observed: Observed<Totals> = self
-            .of_all(|node| async move { self.ask(node, &Question::Vhosts, until).await })
+            .of_all(|node| async move { self.ask(node, &Inquiry::Vhosts, until).await })
             .await;
         let mut sums = Totals::new();
         for (vhost, totals) in observed.answers.iter().flat_map(|(_, all)| all) {

@@ -17,14 +17,15 @@ pub(crate) use inbox::Inbox;
 
 use crate::access::audit::{self, Who};
 use crate::access::login_counts::LoginOver;
+use crate::counters::churn::Churned;
+use crate::counters::meter::{self, MessageStats, Meter, rated};
+use crate::inquiry::Detail;
 use crate::node::Node;
-use crate::operators::churn::Churned;
-use crate::operators::meter::{self, MessageStats, Meter, rated};
-use crate::operators::spans;
 use crate::sessions::client::Client;
 use crate::sessions::parting::part;
-use crate::sessions::registry::{ChannelInfo, Detail, Live, Origin};
+use crate::sessions::registry::{ChannelInfo, Live, Origin};
 use crate::sessions::replies;
+use crate::spans;
 use crate::wire::ToSession;
 use bytes::{Buf, BytesMut};
 use inbox::Mail;
@@ -124,7 +125,7 @@ async fn converse<S: AsyncRead + AsyncWrite + Unpin>(
     connection.report();
     node.account(connection.unfinished, 0);
     if node.registry().remove(id.number) {
-        node.churn().count(Churned::ConnectionClosed, 1);
+        node.counters().churn.count(Churned::ConnectionClosed, 1);
     }
     connection.client.gone();
     node.forget_session(id);
@@ -272,7 +273,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if counts != self.reported {
             let now = Instant::now();
             self.tick(now);
-            self.node.count_messages(counts - self.reported, now);
+            self.node
+                .counters()
+                .count_messages(counts - self.reported, now);
             self.client.publisher().count_traffic(now);
             self.reported = counts;
         }
@@ -624,7 +627,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.sender.clone(),
                 self.kill.clone(),
             );
-            self.node.churn().count(Churned::ConnectionOpened, 1);
+            self.node
+                .counters()
+                .churn
+                .count(Churned::ConnectionOpened, 1);
             let who = self.who();
             audit::connected(&who, self.session.vhost(), self.session.client());
             self.span = spans::connection(&who.user, self.session.vhost(), &who.peer);

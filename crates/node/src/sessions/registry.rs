@@ -3,7 +3,8 @@
 //! What does not change stands in the registry; what does is asked of the connection's own task, so that serving costs nothing for being looked at. A
 //! connection whose client does not read may not answer in time: then it is shown without numbers. It can be closed all the same ([`Registry::cut_off`]).
 
-use crate::operators::meter::{MessageStats, Rated};
+use crate::counters::meter::{MessageStats, Rated};
+use crate::inquiry::Detail;
 use crate::sessions::connection::Inbox;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -57,19 +58,6 @@ pub struct Certificate {
     pub subject: String,
     /// The last moment at which it is valid.
     pub not_after: SystemTime,
-}
-
-/// How much is told of connections.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Detail {
-    /// The connections alone.
-    #[default]
-    Connections,
-    /// Their channels, too.
-    Channels,
-    /// Their consumers, too, instead.
-    Consumers,
 }
 
 /// A client connection.

@@ -1,13 +1,12 @@
 //! The lag of a shard's replicas, which only its leader knows.
 
+use crate::inquiry::Inquiry;
 use crate::node::Node;
-use crate::operators::history::WATCHED;
-use crate::operators::observe::Question;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::ShardId;
+use warren_model::{Level, ShardId};
 
 /// Entries of the leader's log that each replica lacks, by the name of its node.
 type Lags = BTreeMap<String, u64>;
@@ -17,10 +16,10 @@ impl Node {
     /// None if no leader answers.
     pub async fn lags(self: &Arc<Self>, shard: ShardId, deadline: Duration) -> Option<Lags> {
         let leader = self.leaders().get(shard)?.node;
-        if leader != self.id() && self.metadata().table().read().level() < WATCHED {
+        if leader != self.id() && self.metadata().table().read().level() < Level::HISTORY {
             return None;
         }
-        let question = Question::Lags { shard: shard.0 };
+        let question = Inquiry::Lags { shard: shard.0 };
         self.ask(leader, &question, Instant::now() + deadline).await
     }
 

@@ -1,13 +1,12 @@
-//! Where shards are: who should have and lead each one, who does, and the way from one to the other.
+//! The placement of shards: the way from where replicas and leaders are to where they should be.
 //!
-//! Flow: [`owners`] reads the ring, [`replicas`] opens, closes and hands over groups to follow it,
-//! and [`leaders`] tells sessions who leads now.
+//! Flow: [`placer`] opens, closes and hands over groups to follow the ring, and takes the other
+//! nodes' word from its [`desk`]. The other files answer how far that has come.
 
+pub(crate) mod desk;
+pub(crate) mod hand_over;
 pub(crate) mod lag;
-pub(crate) mod leaders;
 pub(crate) mod moves;
 pub(crate) mod older_data;
-pub(crate) mod owners;
-pub(crate) mod ownership;
+pub(crate) mod placer;
 pub(crate) mod quorum_critical;
-pub(crate) mod replicas;

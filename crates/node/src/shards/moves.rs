@@ -3,7 +3,7 @@
 //! The ring changes at once, placements with it, and replicas follow at their pace. Only a shard's leader knows who votes by now and who has caught up.
 
 use crate::node::Node;
-use crate::shards::replicas::{has_caught_up, wanted_replicas};
+use crate::shards::placer::{has_caught_up, wanted_replicas};
 use serde::{Deserialize, Serialize};
 use warren_consensus::ShardStatus;
 use warren_model::NodeId;

@@ -6,8 +6,8 @@
 //! other. But the other one has everything that was ever confirmed, so there the node takes part
 //! with what it has.
 
+use crate::inquiry::{Inquiry, Observed};
 use crate::node::{Node, store_incarnation};
-use crate::operators::observe::{Observed, Question};
 use crate::shards::quorum_critical::Spared;
 use futures::future::join_all;
 use std::sync::{Arc, Weak};
@@ -40,9 +40,12 @@ pub(crate) async fn tend(node: Weak<Node>, mut standings: watch::Receiver<Standi
         return;
     };
     let Some(node) = node.upgrade() else { return };
+    let prescribe = |remedy| {
+        node.placer.remedy.get_or_init(|| remedy);
+    };
     if late {
         tracing::error!("the others know of later data of this node than it has: it starts again");
-        return node.set_remedy(Remedy::StartAgain);
+        return prescribe(Remedy::StartAgain);
     }
     tracing::error!(
         "this node's data is older than it was, as if a copy of it had been put back: it takes part in nothing, and is given everything anew once the others have all of it"
@@ -50,11 +53,11 @@ pub(crate) async fn tend(node: Weak<Node>, mut standings: watch::Receiver<Standi
     let mut needed_since = None;
     while !node.is_stopping() {
         match node.need_of_older_data().await {
-            Need::None => return node.set_remedy(Remedy::SetAside),
+            Need::None => return prescribe(Remedy::SetAside),
             Need::Lasting => {
                 let since = *needed_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= NEEDED_FOR && node.accept_loss().await {
-                    return node.set_remedy(Remedy::StartAgain);
+                    return prescribe(Remedy::StartAgain);
                 }
             }
             Need::Passing => needed_since = None,
@@ -76,7 +79,7 @@ enum Need {
 impl Node {
     async fn need_of_older_data(self: &Arc<Self>) -> Need {
         let until = Instant::now() + ANSWERS_DEADLINE;
-        let question = &Question::Without { node: self.id().0 };
+        let question = &Inquiry::Without { node: self.id().0 };
         // Whoever is linked: this node's table is as old as the rest.
         let answers = self.linked().into_iter().map(|node| async move {
             let spared: Option<Spared> = self.ask(node, question, until).await;

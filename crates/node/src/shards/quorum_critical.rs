@@ -4,10 +4,10 @@
 //! replicas are to be, and they follow at their pace. And a majority of the metadata group's must route without it, which only those may that have applied everything.
 //! A node that does not answer, or is of a release that does not know the question, is waited for.
 
+use crate::inquiry::{Inquiry, Observed};
 use crate::lanes::BACKED_WITHIN;
 use crate::node::Node;
-use crate::operators::observe::{Observed, Question};
-use crate::shards::replicas::has_caught_up;
+use crate::shards::placer::has_caught_up;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -92,7 +92,7 @@ impl Node {
     /// What all nodes know of the cluster's being able to do without one.
     async fn spared(self: &Arc<Self>, gone: NodeId) -> Observed<Spared> {
         let until = Instant::now() + ANSWERS_DEADLINE;
-        let question = &Question::Without { node: gone.0 };
+        let question = &Inquiry::Without { node: gone.0 };
         self.of_all(|node| async move { self.ask::<Spared>(node, question, until).await })
             .await
     }

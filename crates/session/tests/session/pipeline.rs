@@ -555,7 +555,7 @@ fn what_other_nodes_may_not_know_yet_is_not_told() {
     peer.host.is_ahead = true;
     peer.host.exchanges.insert("there".into());
     peer.host.queues.insert("there".into(), queue_ref(7));
-    let deletes_nothing = |command: &Command| matches!(command, Command::DeleteQueue { only: Some(id), .. } if *id == QueueId::default());
+    let is_barrier = |command: &Command| *command == Command::Barrier;
     let cases: [(Method<'_>, Method<'_>); 3] = [
         (
             wire::QueueDelete {
@@ -594,7 +594,7 @@ fn what_other_nodes_may_not_know_yet_is_not_told() {
         peer.expect(&[]);
         let asked = peer.host.asked.front().map(|(_, _, request)| request);
         assert!(
-            matches!(asked, Some(Request::Propose(command)) if deletes_nothing(command)),
+            matches!(asked, Some(Request::Propose(command)) if is_barrier(command)),
             "{asked:?}"
         );
         peer.answer_all();

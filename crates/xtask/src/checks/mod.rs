@@ -10,6 +10,7 @@ mod cluster;
 mod crash;
 mod python;
 mod released;
+mod rooms;
 mod rules;
 mod simulations;
 mod web;

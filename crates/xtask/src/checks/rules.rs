@@ -111,6 +111,9 @@ pub fn check(repository: &Repository) -> Result<()> {
     let dependencies = dependencies(&metadata)?;
     let mut complaints = complaints(&dependencies);
     complaints.extend(unlinked_configurations(repository)?);
+    complaints.extend(super::rooms::complaints(
+        &repository.root.join("crates/node/src"),
+    )?);
     if !complaints.is_empty() {
         bail!("the floor plan is broken:\n  {}", complaints.join("\n  "));
     }

@@ -8,8 +8,8 @@
 
 mod reading;
 
+use crate::inquiry::Inquiry;
 use crate::node::Node;
-use crate::operators::observe::Question;
 use parking_lot::Mutex;
 use reading::{Last, Reading};
 use serde::{Deserialize, Serialize};
@@ -25,8 +25,6 @@ const PERIOD: Duration = Duration::from_secs(5);
 const SAMPLES: usize = 121;
 const BUSIEST: usize = 100;
 const READING_DEADLINE: Duration = Duration::from_secs(2);
-/// Nodes answer questions for readings and for the lag of replicas from this level on.
-pub(crate) const WATCHED: Level = Level(3);
 
 /// The numbers of one queue or of several at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -154,12 +152,12 @@ impl Node {
 
     async fn sample(self: &Arc<Self>) -> Sample {
         let at = Instant::now();
-        let all_know = self.metadata().table().read().level() >= WATCHED;
+        let all_know = self.metadata().table().read().level() >= Level::HISTORY;
         let ask = |node| async move {
             if !all_know && node != self.id() {
                 return None;
             }
-            self.ask::<Reading>(node, &Question::Reading, at + READING_DEADLINE)
+            self.ask::<Reading>(node, &Inquiry::Reading, at + READING_DEADLINE)
                 .await
         };
         let observed = self.of_all(ask).await;

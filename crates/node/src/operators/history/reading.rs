@@ -128,7 +128,7 @@ impl Node {
     }
 
     fn flow_of_clients(&self) -> Flow {
-        let stats = self.message_stats();
+        let stats = self.counters().message_stats();
         let total = |name: &str| stats.get(name).map_or(0, |rated| rated.total);
         let delivered = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
         Flow {

@@ -1,7 +1,7 @@
 //! A session's requests and consumers when the owner of their queue is lost or changes.
 
 use super::{ATTACHMENT_SHIFT, Asked, Attachment, Client, Then};
-use crate::lanes::COMMAND_DEADLINE;
+use crate::node::COMMAND_DEADLINE;
 use crate::wire::Ask;
 use std::collections::BTreeMap;
 use tokio::time::Instant;

@@ -7,9 +7,9 @@ use crate::access::audit::{self, Who};
 use crate::access::limits::ConnectionBounds;
 use crate::access::logins::Begun;
 use crate::access::permissions::{Access, may_impersonate};
-use crate::lanes::COMMAND_DEADLINE;
+use crate::counters::churn::Churned;
+use crate::node::COMMAND_DEADLINE;
 use crate::node::UnderWay;
-use crate::operators::churn::Churned;
 use crate::sessions::connection::Inbox;
 use crate::sessions::publisher::Target;
 use crate::sessions::replies::{self, Recipient, ReplyAddress};
@@ -84,9 +84,9 @@ impl Host for Client {
         if let Some(used) = &mut self.used {
             let closed = used.channels().saturating_sub(open as u64);
             let opened = node.in_use().open_channel(used, open as u64, bound);
-            node.churn().count(Churned::ChannelClosed, closed);
+            node.counters().churn.count(Churned::ChannelClosed, closed);
             opened?;
-            node.churn().count(Churned::ChannelOpened, 1);
+            node.counters().churn.count(Churned::ChannelOpened, 1);
             node.usage_changed();
         }
         Ok(())
@@ -142,7 +142,7 @@ impl Host for Client {
     }
 
     fn queue_declared(&mut self) {
-        self.node.churn().count(Churned::QueueDeclared, 1);
+        self.node.counters().churn.count(Churned::QueueDeclared, 1);
     }
 
     fn may_know(&self, queue: &str) -> Result<(), Refusal> {
@@ -279,7 +279,11 @@ impl Host for Client {
             return;
         }
         match request {
-            Request::Propose(command) => {
+            Request::Propose(mut command) => {
+                if command == Command::Barrier {
+                    let level = self.node.metadata().table().read().level();
+                    command = Command::barrier_at(level, &self.vhost, self.id);
+                }
                 if let Command::DeclareQueue(DeclareQueue {
                     exclusive: true, ..
                 }) = &command

@@ -14,13 +14,13 @@ mod transactions;
 use crate::access::audit::Who;
 use crate::access::limits::Used;
 use crate::access::permissions::Permissions;
+use crate::counters::churn::Churned;
+use crate::directory::owners::Address;
 use crate::node::{Node, UnderWay};
-use crate::operators::churn::Churned;
 use crate::sessions::connection::Inbox;
 use crate::sessions::publisher::Publisher;
 use crate::sessions::registry::ConsumerInfo;
 use crate::sessions::replies::ReplyAddress;
-use crate::shards::owners::Address;
 use crate::wire::{Ask, Call, ConsumerCall, Deliveries, ToOwner};
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -245,7 +245,10 @@ impl Client {
             (Some(used), Phase::Running) => {
                 let open = session.channel_count() as u64;
                 let closed = used.channels().saturating_sub(open);
-                self.node.churn().count(Churned::ChannelClosed, closed);
+                self.node
+                    .counters()
+                    .churn
+                    .count(Churned::ChannelClosed, closed);
                 in_use.count_channels(used, open)
             }
             (Some(_), _) => self.count_out(),
@@ -260,7 +263,10 @@ impl Client {
             return false;
         };
         let closed = used.channels();
-        self.node.churn().count(Churned::ChannelClosed, closed);
+        self.node
+            .counters()
+            .churn
+            .count(Churned::ChannelClosed, closed);
         self.node.in_use().close(used);
         true
     }

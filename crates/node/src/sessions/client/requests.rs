@@ -4,9 +4,9 @@ use super::failover::held_by;
 use super::{
     ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, OWN_REQUEST, RETRY_PAUSE, Take, Then,
 };
-use crate::lanes::COMMAND_DEADLINE;
+use crate::directory::owners::Address;
+use crate::node::COMMAND_DEADLINE;
 use crate::sessions::connection::Inbox;
-use crate::shards::owners::Address;
 use crate::wire::{Answer, Ask, Question, Settled, ToOwner, ToSession};
 use std::collections::BTreeMap;
 use tokio::time::Instant;

@@ -3,9 +3,10 @@
 //! While the client does not read, deliveries wait here, and nothing else does: a shard's new
 //! leader, an operator and the session's own deadlines wait for the rest of it.
 
-use crate::sessions::registry::{Detail, Live};
+use crate::directory::leaders::Reattaching;
+use crate::inquiry::Detail;
+use crate::sessions::registry::Live;
 use crate::sessions::replies::DirectReply;
-use crate::shards::leaders::Reattaching;
 use crate::wire::ToSession;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Clients of a node in this process that do not read, or go on writing.
 
 use super::*;
+use crate::directory::leaders::{Leader, Reattaching};
 use crate::lanes::LaneMessage;
-use crate::shards::leaders::{Leader, Reattaching};
 use crate::testing::{Amqp, method_name, start};
 use tokio::time::timeout;
 use warren_protocol::{ConnectionClose, QueuePurge};

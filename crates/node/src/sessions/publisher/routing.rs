@@ -6,8 +6,8 @@ use super::routes::{Hop, Known, RouteCache, Sought};
 use super::{Draft, Hops, Publisher, Tag, Target, copies};
 use crate::access::audit::{self, Who};
 use crate::access::permissions::{Access, Permissions};
+use crate::directory::owners::{Address, Owners, lane_of};
 use crate::sessions::replies;
-use crate::shards::owners::{Address, Owners, lane_of};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use warren_model::command::Place;
@@ -143,6 +143,7 @@ impl Publisher {
     /// Tells the node what was published to exchanges since the last time.
     pub(crate) fn count_traffic(&mut self, at: Instant) {
         self.node
+            .counters()
             .count_intake(std::mem::take(&mut self.passing.intake));
         if !self.passing.flush(at) {
             self.cache = RouteCache::default();
@@ -205,7 +206,9 @@ impl Publisher {
         table
             .route(&ask, &mut self.route)
             .map_err(|e| e.refusal())?;
-        let number = self.passing.number(node.traffic(), vhost, draft.exchange);
+        let number = self
+            .passing
+            .number(&node.counters().traffic, vhost, draft.exchange);
         let owners = node.owners(&table);
         let mut hops = Hops::with_capacity(self.route.queues.len());
         let checks = node.settings().queue_write_checks;

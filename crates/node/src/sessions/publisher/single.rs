@@ -68,7 +68,7 @@ pub async fn publish(
         return_unroutable: (queues == 0).into(),
         ..MessageCounts::default()
     };
-    node.count_messages(counts, Instant::now());
+    node.counters().count_messages(counts, Instant::now());
     match outcome {
         Ok(Ok(true)) => Ok(queues > 0),
         Ok(Ok(false)) => Err(PublishError::NotTaken),

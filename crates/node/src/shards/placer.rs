@@ -6,26 +6,21 @@
 //! Invariants: a shard is founded once, by the nodes of its first placement; a replica is deleted on the word of its shard's leader only; a node does one change
 //! at a time, so that moves are paced.
 
-use crate::lanes::state_keys;
-use crate::lanes::{Hosted, ShardMessage};
+use crate::directory::owners::{Owners, preferred_leader};
+use crate::lanes::{BACKED_WITHIN, ShardMessage, open_replica, state_keys};
 use crate::node::Node;
-use crate::shards::owners::{Owners, preferred_leader};
+use crate::shards::hand_over;
 use crate::wire::{LastLog, ToNode};
-use bytes::Bytes;
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use warren_consensus::{ChangeError, Committed, Leadership, Replica, ShardStatus, Standing};
+use warren_consensus::{ChangeError, ShardStatus, Standing};
 use warren_model::command::Placement;
 use warren_model::{Command, NodeId, ShardId, planted};
 use warren_placement::REPLICAS;
 use warren_routing::Table;
-use warren_storage::{Scan, StorageError};
 
 /// How often the placer looks around without being woken.
 const LOOK_AROUND: Duration = Duration::from_millis(200);
@@ -38,80 +33,6 @@ const CAUGHT_UP: u64 = 64;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(2);
 /// How soon a shard is left again to a replica that has not kept it, by a node whose stored data is damaged.
 const LEFT_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// Leadership goes to a node that has asked for it within this time.
-const WANTED_WITHIN: Duration = Duration::from_secs(1);
-/// How long it may take to write down what was delivered.
-const WRITTEN_DEADLINE: Duration = Duration::from_millis(500);
-/// How long an orderly hand-over may take in all.
-const HAND_OVER_DEADLINE: Duration = Duration::from_secs(3);
-
-/// The state of a shard, as its group sees it: a way to the shard's lane.
-struct LaneReplica {
-    node: Weak<Node>,
-    shard: ShardId,
-    position: Option<Bytes>,
-}
-
-impl LaneReplica {
-    fn tell(&self, message: ShardMessage) {
-        if let Some(node) = self.node.upgrade() {
-            node.to_shard(self.shard, message);
-        }
-    }
-
-    fn ask<T: Send + 'static>(
-        &self,
-        question: impl FnOnce(oneshot::Sender<Result<T, StorageError>>) -> ShardMessage,
-    ) -> BoxFuture<'static, Result<T, StorageError>> {
-        let (sender, receiver) = oneshot::channel();
-        self.tell(question(sender));
-        receiver
-            .map(|answer| answer.unwrap_or(Err(StorageError::Closed)))
-            .boxed()
-    }
-}
-
-impl Replica for LaneReplica {
-    fn position(&self) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.position.clone())
-    }
-
-    fn apply(&self, entries: Vec<Committed>) {
-        self.tell(ShardMessage::Apply(entries));
-    }
-
-    fn checkpoint(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>> {
-        self.ask(|done| ShardMessage::Checkpoint(position, done))
-    }
-
-    fn view(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
-        self.ask(ShardMessage::View)
-    }
-
-    fn stage(
-        &self,
-        records: Vec<(Bytes, Bytes)>,
-        first: bool,
-    ) -> BoxFuture<'static, Result<(), StorageError>> {
-        self.ask(|done| ShardMessage::Stage {
-            records,
-            first,
-            done,
-        })
-    }
-
-    fn install(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>> {
-        self.ask(|done| ShardMessage::Install(position, done))
-    }
-
-    fn forget(&self) -> BoxFuture<'static, Result<(), StorageError>> {
-        self.ask(ShardMessage::Forget)
-    }
-
-    fn leadership(&self, leadership: Leadership) {
-        self.tell(ShardMessage::Leadership(leadership));
-    }
-}
 
 /// Does a node's part in keeping shards in their places.
 pub(crate) struct Placer {
@@ -155,8 +76,7 @@ impl Placer {
             placer.open_and_close().await;
             placer.ask_for_own();
             placer.tend_led().await;
-            let kick = placer.node.keeper_kick();
-            let _ = tokio::time::timeout(LOOK_AROUND, kick.notified()).await;
+            let _ = tokio::time::timeout(LOOK_AROUND, placer.node.placer.woken()).await;
         }
     }
 
@@ -213,7 +133,7 @@ impl Placer {
         let shards = self.node.metadata().table().read().cluster();
         let shards = shards.map_or(0, |(_, shards)| shards);
         let left_over = self.left_over(shards);
-        let released = self.node.take_released();
+        let released = self.node.placer.take_released();
         {
             let table = self.node.metadata().table().read();
             for shard in (0..shards).map(ShardId) {
@@ -234,7 +154,7 @@ impl Placer {
             }
         }
         for (shard, found) in to_open {
-            if let Err(error) = self.open(shard, found).await {
+            if let Err(error) = open_replica(&self.node, shard, found).await {
                 tracing::error!(shard = shard.0, %error, "this node's replica of a shard cannot be opened");
                 self.pause(shard);
                 continue;
@@ -244,7 +164,7 @@ impl Placer {
             }
         }
         if let Some(left_over) = &self.left_over {
-            self.node.set_unopened(left_over.len());
+            *self.node.placer.unopened.lock() = Some(left_over.len());
         }
         for shard in to_close {
             self.ask_or_close(shard, released.get(&shard).copied())
@@ -290,28 +210,6 @@ impl Placer {
             self.left_over = Some((0..shards).map(ShardId).filter(is_there).collect());
         }
         self.left_over.clone().unwrap_or_default()
-    }
-
-    async fn open(&self, shard: ShardId, found: Option<Vec<NodeId>>) -> Result<(), String> {
-        let store = self.node.storage().state();
-        let kept = state_keys::load(&*store, shard).map_err(|error| error.to_string())?;
-        let (hosted, position) = match kept {
-            Some((hosted, position)) => (hosted, Some(position)),
-            None => (Hosted::default(), None),
-        };
-        // What an earlier process was sent of a view and did not install.
-        store
-            .write_spaces(state_keys::delete_generation(shard, hosted.generation + 1))
-            .map_err(|error| error.to_string())?;
-        self.node
-            .to_shard(shard, ShardMessage::Opened(Box::new(hosted)));
-        let replica = Arc::new(LaneReplica {
-            node: Arc::downgrade(&self.node),
-            shard,
-            position,
-        });
-        let opened = self.node.shards().open(shard, replica, found).await;
-        opened.map_err(|error| error.to_string())
     }
 
     /// Of the shards that this node leads: members as placed, leadership to whom it belongs.
@@ -367,8 +265,8 @@ impl Placer {
                 && is_up
                 && to != self.node.id()
                 && has_caught_up(&status, to)
-                && (wanders || self.node.is_wanted_by(shard, to, WANTED_WITHIN))
-                && let Err(error) = self.node.hand_shard_over(shard, to).await
+                && (wanders || self.node.placer.is_wanted_by(shard, to))
+                && let Err(error) = hand_over::one(&self.node, shard, to).await
             {
                 tracing::info!(shard = shard.0, %to, %error, "leadership is not handed over yet");
                 self.pause(shard);
@@ -420,7 +318,7 @@ impl Placer {
 
     /// Whether another node leads now.
     async fn give_up_leading(&mut self, shard: ShardId, to: NodeId) -> bool {
-        let given_up = self.node.hand_shard_over(shard, to).await;
+        let given_up = hand_over::one(&self.node, shard, to).await;
         if let Err(error) = &given_up {
             tracing::info!(shard = shard.0, %to, %error, "leadership is not given up yet");
             self.pause(shard);
@@ -539,48 +437,20 @@ pub(crate) fn has_caught_up(status: &ShardStatus, node: NodeId) -> bool {
     status.voters.contains(&node) && matched.is_some_and(|at| at >= enough)
 }
 
-impl Node {
-    /// Hands a shard's leadership over in order: what was delivered is written down first.
-    async fn hand_shard_over(
-        self: &Arc<Self>,
-        shard: ShardId,
-        to: NodeId,
-    ) -> Result<(), warren_consensus::ChangeError> {
-        let Some(term) = self.shards().status(shard).and_then(|s| s.leading) else {
-            return Ok(());
-        };
-        let (sender, written) = oneshot::channel();
-        self.to_shard(shard, ShardMessage::HandingOver(sender));
-        // The lane answers when that is in the log, or no longer leads.
-        let _ = tokio::time::timeout(WRITTEN_DEADLINE, written).await;
-        let result = self.shards().transfer(shard, to).await;
-        if result.is_err() {
-            self.to_shard(shard, ShardMessage::KeepsLeading { term });
-        }
-        result
-    }
-
-    /// Before this node stops: hands all shards over that it leads, each to a replica that has caught up.
-    pub(crate) async fn hand_all_shards_over(self: &Arc<Self>) {
-        let until = Instant::now() + HAND_OVER_DEADLINE;
-        for (shard, _) in self.leaders().of(self.id()) {
-            let Some(status) = self.shards().status(shard) else {
-                continue;
-            };
-            let linked = self.linked();
-            let next = status
-                .voters
-                .iter()
-                .copied()
-                .find(|n| *n != self.id() && linked.contains(n) && has_caught_up(&status, *n));
-            let Some(next) = next else { continue };
-            match tokio::time::timeout_at(until, self.hand_shard_over(shard, next)).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => {
-                    tracing::warn!(shard = shard.0, %error, "a shard's leadership was not handed over; another replica takes it over when this node is gone");
-                }
-                Err(_) => return,
-            }
-        }
-    }
+/// Whether this node leads a shard of which another node is no member (any more), and should not become one.
+pub(crate) fn has_removed(leader: &Node, shard: ShardId, node: NodeId) -> bool {
+    let table = leader.metadata().table().read();
+    let is_placed = table
+        .placement(shard)
+        .is_none_or(|placed| placed.replicas.contains(&node));
+    drop(table);
+    !is_placed
+            && leader.shards().status(shard).is_some_and(|status| {
+                status.leading.is_some()
+                    && !status.changing
+                    && !status.voters.contains(&node)
+                    && !status.learners.contains(&node)
+            })
+            // A later leader may have made it a member again.
+            && leader.shards().backed_within(shard, BACKED_WITHIN)
 }

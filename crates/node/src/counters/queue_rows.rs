@@ -3,15 +3,27 @@
 //! The asking node names the form of the rows: none for the first one, which is all that nodes of
 //! releases before level 3 know.
 
-use crate::operators::meter::{MessageStats, rated};
+use crate::counters::meter::{MessageStats, rated};
 use bytes::Bytes;
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::time::Duration;
-use warren_model::{Level, QueueId};
+use warren_model::{Level, QueueId, ShardId};
 use warren_queue::Counts;
 use warren_queue::numbers::{Details, Flow, Stats};
+
+/// What a lane says of one of its queues.
+pub(crate) type Counted = (QueueId, Counts, QueueStats);
+
+/// What a lane, or a whole node, says of its queues.
+#[derive(Debug, Default)]
+pub(crate) struct Told {
+    /// Shards that are led there. Of the queues of others nothing is said, whatever they hold.
+    pub(crate) led: Vec<ShardId>,
+    /// Queues that are in use.
+    pub(crate) queues: Vec<Counted>,
+}
 
 /// How many messages went through a queue at its present owner and how many lately, and how it is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

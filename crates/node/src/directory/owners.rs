@@ -1,4 +1,4 @@
-//! Who owns what by the ring: places of non-replicated queues, and the preferred leaders of shards. Who leads a shard now stands in [`crate::shards::leaders`].
+//! Who owns what by the ring: places of non-replicated queues, and the preferred leaders of shards. Who leads a shard now stands in [`crate::directory::leaders`].
 
 use std::sync::Arc;
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};

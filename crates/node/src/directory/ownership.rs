@@ -1,7 +1,7 @@
 //! What the HTTP API asks of a node beyond its table: who owns what, and where a new queue goes.
 
+use crate::directory::owners::Owners;
 use crate::node::Node;
-use crate::shards::owners::Owners;
 use std::sync::Arc;
 use warren_consensus::ShardStatus;
 use warren_model::command::Place;

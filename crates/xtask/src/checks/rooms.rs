@@ -1,0 +1,66 @@
+//! The direction of imports among the folders of `crates/node`.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+
+/// A room may import those before it.
+const ROOMS: [&str; 7] = [
+    "counters",
+    "directory",
+    "access",
+    "sessions",
+    "lanes",
+    "shards",
+    "operators",
+];
+
+/// The imports that go the wrong way. Tests may put any rooms together.
+pub fn complaints(source: &Path) -> Result<Vec<String>> {
+    let mut complaints = Vec::new();
+    for (rank, room) in ROOMS.iter().enumerate() {
+        let mut paths = vec![source.join(room)];
+        while let Some(path) = paths.pop() {
+            let cannot = || format!("cannot read {}", path.display());
+            if path.is_dir() {
+                let entries = fs::read_dir(&path).with_context(cannot)?;
+                paths.extend(entries.flatten().map(|entry| entry.path()));
+            } else if !path.ends_with("tests.rs") {
+                let text = fs::read_to_string(&path).with_context(cannot)?;
+                let above = ROOMS[rank + 1..]
+                    .iter()
+                    .filter(|above| imports(&text, above));
+                let file = path.display();
+                complaints.extend(above.map(|above| format!("{file}: {room} imports {above}")));
+            }
+        }
+    }
+    Ok(complaints)
+}
+
+fn imports(text: &str, room: &str) -> bool {
+    let path = format!("crate::{room}");
+    text.lines()
+        .take_while(|line| *line != "mod tests {")
+        .any(|line| !line.trim_start().starts_with("//") && line.contains(&path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_code_that_reaches_up_is_a_complaint() -> Result<()> {
+        let source = tempfile::tempdir()?;
+        for room in ROOMS {
+            fs::create_dir_all(source.path().join(room).join("deep"))?;
+        }
+        let file = source.path().join("sessions/deep/a.rs");
+        let text = "use crate::access::A;\n/// [`crate::shards`]\nuse crate::lanes::B;\nmod tests {\nuse crate::operators;";
+        fs::write(&file, text)?;
+        let expected = format!("{}: sessions imports lanes", file.display());
+        assert_eq!(complaints(source.path())?, [expected]);
+        Ok(())
+    }
+}
