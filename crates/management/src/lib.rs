@@ -62,6 +62,7 @@ mod status;
 mod topic_permissions;
 mod users;
 mod vhosts;
+mod watermarks;
 
 pub use log::LogWriter;
 pub use router::router;

@@ -3,22 +3,12 @@
 
 use crate::error::Error;
 use crate::extract::Names;
-use crate::nodes::named;
+use crate::nodes::{id_of, silent};
 use crate::{PEERS_DEADLINE, Shared};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde_json::{Value, json};
-use warren_model::NodeId;
-use warren_node::Node;
-
-fn id_of(node: &Node, name: &str) -> Result<NodeId, Error> {
-    Ok(named(&node.metadata().table().read(), name)?.id)
-}
-
-fn silent(name: &str) -> Error {
-    Error::unavailable(format!("node '{name}' does not answer"))
-}
 
 /// Logins by protocol.
 pub(crate) async fn attempts(

@@ -250,7 +250,7 @@ fn resources(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     }
     let name = "rabbitmq_disk_space_available_limit_bytes";
     let help = "Free disk space below which publishers are blocked";
-    out.gauge(name, help, node.config().settings.disk_free_limit_bytes);
+    out.gauge(name, help, process.disk_free_limit);
     let low = node.low();
     let name = "rabbitmq_alarms_memory_used_watermark";
     let help = "1 while messages take too much of this node's memory";

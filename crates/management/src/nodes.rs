@@ -160,6 +160,14 @@ pub(crate) fn named<'a>(table: &'a Table, name: &str) -> Result<&'a NodeRecord, 
     known.ok_or_else(|| Error::not_found(format!("no node '{name}' in the cluster")))
 }
 
+pub(crate) fn id_of(node: &Node, name: &str) -> Result<warren_model::NodeId, Error> {
+    Ok(named(&node.metadata().table().read(), name)?.id)
+}
+
+pub(crate) fn silent(name: &str) -> Error {
+    Error::unavailable(format!("node '{name}' does not answer"))
+}
+
 /// Where a node's HTTP API is, as RabbitMQ tells it.
 pub(crate) fn contexts(member: Option<&NodeRecord>, process: &NodeInfo) -> Vec<Value> {
     let plain = member.map(|member| ("http", member.http.as_str()));

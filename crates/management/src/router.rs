@@ -10,7 +10,7 @@ use crate::{
     PEERS_DEADLINE, bindings, checks, connections, diff, exchanges, globals, limits, log, logins,
     majorities, membership, messages, metrics, nodes, openapi, overview, page, parameters,
     permissions, policies, queues, replicas, rights, spans, status, topic_permissions, users,
-    vhosts,
+    vhosts, watermarks,
 };
 use crate::{queue_details, shelves};
 use axum::extract::{DefaultBodyLimit, Request, State};
@@ -99,6 +99,7 @@ fn own() -> Router<Arc<Node>> {
         )
         .route("/api/nodes", get(nodes::list))
         .route("/api/nodes/{node}", get(nodes::get))
+        .route("/api/nodes/{node}/watermarks", put(watermarks::set))
         .route("/api/nodes/{node}/memory", get(nodes::memory))
         .route(
             "/api/nodes/{node}/memory/relative",

@@ -67,6 +67,8 @@ pub struct Settings {
     pub limits: Limits,
     /// How long a publish waits on a node that may not route before it is nacked, or its connection closed.
     pub unroutable_wait: Duration,
+    /// Memory that the process may take.
+    pub memory_bytes: u64,
     /// Record bytes that this node's queues may hold before publishers are blocked.
     pub memory_limit_bytes: u64,
     /// Bytes that must be free where the data lies, else publishers are blocked.
@@ -128,6 +130,7 @@ impl Default for Settings {
         Self {
             limits: Limits::default(),
             unroutable_wait: Duration::from_secs(5),
+            memory_bytes: 2 << 30,
             memory_limit_bytes: 1 << 30,
             disk_free_limit_bytes: 50_000_000,
             loopback_users: vec!["guest".into()],

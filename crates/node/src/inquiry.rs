@@ -5,6 +5,7 @@
 //! from a request for counts. Nobody waits for a node beyond the deadline, nor for one from which
 //! nothing has come for some heartbeats.
 
+use crate::alarms::watermarks::NewWatermarks;
 use crate::node::Node;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -42,6 +43,10 @@ pub(crate) enum Inquiry {
         number: u64,
         name: String,
         reason: String,
+    },
+    /// The limits of its alarms are to change.
+    SetWatermarks {
+        new: NewWatermarks,
     },
     /// How many logins were tried.
     Logins,

@@ -29,6 +29,7 @@ pub use access::audit;
 pub use access::credentials::check_argon2id;
 pub use access::login_counts::{LoginCount, LoginOver};
 pub use access::tickets::{Ticket, TicketError};
+pub use alarms::watermarks::{Amount, NewWatermarks};
 pub use alarms::{FreeDisk, Low};
 pub use config::{Config, Files, Settings, ShardLogs};
 pub use counters::Counters;

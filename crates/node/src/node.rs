@@ -22,6 +22,7 @@ use crate::access::logins::Logins;
 use crate::access::roster::Roster;
 use crate::access::tickets::Tickets;
 use crate::alarms::Alarms;
+use crate::alarms::watermarks::Watermarks;
 use crate::config::{Config, Settings};
 use crate::counters::Counters;
 use crate::directory::leaders::{Leader, Leaders, Reattaching};
@@ -58,8 +59,6 @@ use warren_transport::{StartError, Transport};
 const COMPATIBLE_VERSION: &str = "4.3.0";
 /// The global parameter that names the cluster.
 pub const CLUSTER_NAME: &str = "cluster_name";
-/// The alarm ends when this part of the limit is used.
-const ALARM_CLEAR: f64 = 0.9;
 /// Why connections of an incarnation that is over are closed.
 const CUT_OFF: &str = "the node was cut off from the cluster; reconnect";
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
@@ -105,8 +104,7 @@ pub struct Node {
     sessions: RwLock<BTreeMap<u64, mpsc::UnboundedSender<Inbox>>>,
     last_session: AtomicU64,
     random: Mutex<StdRng>,
-    queued_bytes: AtomicU64,
-    low_on_memory: AtomicBool,
+    pub(crate) watermarks: Watermarks,
     alarms: Alarms,
     /// Client connections, for operators.
     registry: Registry,
@@ -237,11 +235,6 @@ impl Node {
 
     pub(crate) fn started(&self) -> Instant {
         self.started
-    }
-
-    /// Record bytes in this node's queues.
-    pub fn queued_bytes(&self) -> u64 {
-        self.queued_bytes.load(Ordering::Relaxed)
     }
 
     /// Its counts since its start.
@@ -429,34 +422,6 @@ impl Node {
 
     pub(crate) fn forget_session(&self, session: SessionId) {
         self.sessions.write().remove(&session.number);
-    }
-
-    /// A queue's size has changed: keeps the account, and raises or ends the alarm.
-    pub(crate) fn account(self: &Arc<Self>, before: u64, after: u64) {
-        let total = if after >= before {
-            self.queued_bytes
-                .fetch_add(after - before, Ordering::Relaxed)
-                + (after - before)
-        } else {
-            self.queued_bytes
-                .fetch_sub(before - after, Ordering::Relaxed)
-                - (before - after)
-        };
-        let limit = self.config.settings.memory_limit_bytes;
-        if total > limit && !self.low_on_memory.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                bytes = total,
-                limit,
-                "this node's queues hold too much in memory"
-            );
-            self.set_low(|low| low.memory = true);
-        } else if (total as f64) < limit as f64 * ALARM_CLEAR
-            && self.low_on_memory.load(Ordering::Relaxed)
-            && self.low_on_memory.swap(false, Ordering::Relaxed)
-        {
-            tracing::info!(bytes = total, limit, "this node's queues hold less again");
-            self.set_low(|low| low.memory = false);
-        }
     }
 
     /// Tasks that wait for a thread where lanes and sessions run.

@@ -570,6 +570,7 @@ fn node_config(file: &File, files: Files, tls: Tls) -> Config {
                 message_max: limits.message_bytes_max,
             },
             unroutable_wait: Duration::from_millis(limits.unroutable_wait_ms),
+            memory_bytes: memory::available(),
             memory_limit_bytes: (memory::available() as f64 * limits.memory_watermark) as u64,
             disk_free_limit_bytes: limits.disk_free_bytes_min,
             loopback_users: limits.loopback_users.clone(),

@@ -195,6 +195,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     set("/api/cluster-name", Administrator, "Gives the cluster another name", "NewName"),
     get("/api/nodes", Monitor, "The nodes", List("Node")),
     get("/api/nodes/{node}", Monitor, "A node", One("Node")),
+    set("/api/nodes/{node}/watermarks", Administrator, "Sets the limits of a node's memory and disk alarms, until it is started again", "NewWatermarks"),
     get("/api/nodes/{node}/memory", Monitor, "How much memory a node takes", One("Memory")),
     get("/api/nodes/{node}/memory/relative", Monitor, "How much memory a node takes, in percent", One("Memory")),
     get("/api/extensions", User, "Extensions of the web page, of which there are none", Array("Nothing")),

@@ -491,6 +491,13 @@ fn sent() -> Map<String, Value> {
                 }),
             ),
         ),
+        ("NewWatermarks", {
+            let amount = json!({"oneOf": [
+                schema(&["bytes"], json!({"bytes": whole()})),
+                schema(&["of_memory"], json!({"of_memory": {"type": "number"}})),
+            ]});
+            schema(&[], json!({"memory": amount, "disk_free": amount}))
+        }),
         ("NewLeader", schema(&["node"], json!({"node": text()}))),
         ("NewName", schema(&["name"], json!({"name": text()}))),
         ("NewAction", schema(&["action"], json!({"action": text()}))),

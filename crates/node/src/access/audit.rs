@@ -93,6 +93,13 @@ pub fn queue_changed(who: &Who, action: &str, vhost: &str, object: &str, detail:
     tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail, outcome = "done", reason = "");
 }
 
+/// An operator sets the limits of a node's alarms.
+pub(crate) fn watermarks_set(who: &Who, node: &str, detail: &str, is_done: bool) {
+    let Who { user, peer, via } = who;
+    let outcome = if is_done { "ok" } else { "unknown" };
+    tracing::info!(target: TARGET, event = "change", user, peer, via, action = "node.watermarks", vhost = "", object = node, detail, outcome, reason = "");
+}
+
 /// Somebody closes a client's connection; `outcome` is what came of it.
 pub(crate) fn connection_closed(
     who: &Who,

@@ -10,6 +10,7 @@ use crate::access::logins::Logins;
 use crate::access::roster::Roster;
 use crate::access::tickets::Tickets;
 use crate::alarms::Alarms;
+use crate::alarms::watermarks::{Watermarks, watch_disk};
 use crate::config::Config;
 use crate::counters::Counters;
 use crate::directory::leaders::Leaders;
@@ -102,8 +103,7 @@ impl Node {
             sessions: RwLock::default(),
             last_session: AtomicU64::new(0),
             random: Mutex::new(random),
-            queued_bytes: AtomicU64::new(0),
-            low_on_memory: AtomicBool::new(false),
+            watermarks: Watermarks::new(&config.settings),
             alarms: Alarms::default(),
             registry: Registry::default(),
             recipients: Recipients::default(),
@@ -180,7 +180,7 @@ impl Node {
         node.shards.start(transport.clone());
         metadata.start(transport);
         node.work.spawn(Placer::run(node.clone()));
-        node.work.spawn(crate::alarms::watch_disk(node.clone()));
+        node.work.spawn(watch_disk(node.clone()));
         node.work.spawn(crate::access::limits::tell(node.clone()));
         let standings = node.metadata().standings();
         node.work.spawn(crate::shards::older_data::tend(

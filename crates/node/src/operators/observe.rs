@@ -1,6 +1,7 @@
 //! Connections, exchanges and processes of all nodes, and this node's answers to inquiries.
 
 use crate::access::audit::{self, Who};
+use crate::alarms::watermarks;
 use crate::counters::meter::{MessageStats, add_stats};
 use crate::inquiry::{Detail, Inquiry, Observed};
 use crate::node::Node;
@@ -194,6 +195,10 @@ pub(crate) async fn answer_to(node: &Arc<Node>, question: serde_json::Value) -> 
                 node.registry().cut_off(|info| info.number == number);
             }
             serde_json::to_vec(&known.is_some()).ok()
+        }
+        Inquiry::SetWatermarks { new } => {
+            watermarks::set(node, new);
+            serde_json::to_vec(&()).ok()
         }
         Inquiry::Logins => serde_json::to_vec(&node.login_counts().told()).ok(),
         Inquiry::ForgetLogins => {

@@ -147,7 +147,7 @@ impl Node {
             alarm: self.low().memory,
             low_on_disk: self.low().disk,
             queued_bytes: self.queued_bytes(),
-            queued_bytes_limit: self.settings().memory_limit_bytes,
+            queued_bytes_limit: self.watermarks.memory_limit(),
             connections: self.registry().len() as u64,
             churn: self.counters().churn.stats(),
             received_bytes,
@@ -163,7 +163,7 @@ impl Node {
             threads_total: limit("Max processes").or_else(threads_of_machine),
             run_queue: self.waiting_tasks() as u64,
             disk_free: self.config().free_disk.as_ref().and_then(FreeDisk::ask),
-            disk_free_limit: self.settings().disk_free_limit_bytes,
+            disk_free_limit: self.watermarks.disk_free_limit(),
             links: self.link_traffic(),
             files: self.config().files.clone(),
         }

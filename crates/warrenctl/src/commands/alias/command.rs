@@ -196,6 +196,12 @@ pub enum Command {
     /// Give the cluster another name.
     #[command(after_help = "Example: warrenctl set_cluster_name shop")]
     SetClusterName(Name),
+    /// Set the memory that messages may take on a node, until it is started again; 0 blocks all publishers.
+    #[command(after_help = "Example: warrenctl set_vm_memory_high_watermark absolute 2GiB")]
+    SetVmMemoryHighWatermark(Watermark),
+    /// Set the disk space that must be free on a node, until it is started again.
+    #[command(after_help = "Example: warrenctl set_disk_free_limit 5GB")]
+    SetDiskFreeLimit(Watermark),
     /// Say how a node joins instead.
     #[command(after_help = "Example: warrenctl join_cluster rabbit@node1")]
     JoinCluster(Unheard),
@@ -544,4 +550,12 @@ pub struct Unheard {
         value_name = "ARGUMENT"
     )]
     rest: Vec<String>,
+}
+
+/// The limit of an alarm.
+#[derive(Debug, Args)]
+pub struct Watermark {
+    /// Of memory: FRACTION, or `absolute SIZE`. Of the disk: SIZE, or `mem_relative FACTOR`.
+    #[arg(required = true, num_args = 1..=2)]
+    pub limit: Vec<String>,
 }

@@ -6,6 +6,7 @@ mod columns;
 mod command;
 mod diagnostics;
 mod options;
+mod watermarks;
 
 use columns::Listing;
 pub use columns::fields;
@@ -218,6 +219,10 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         }
         Command::ForgetClusterNode(Name { name }) => cluster::forget(context, name, false),
         Command::SetClusterName(Name { name }) => cluster::rename(context, name),
+        Command::SetVmMemoryHighWatermark(Watermark { limit }) => {
+            watermarks::set_memory(context, limit)
+        }
+        Command::SetDiskFreeLimit(Watermark { limit }) => watermarks::set_disk_free(context, limit),
         Command::JoinCluster(_) => instead(
             "a node joins by itself when it starts: `warrenctl cluster join NAME --address HOST:PORT --out FILE` writes its configuration",
         ),

@@ -1,8 +1,10 @@
 //! Alarms: while any node of the cluster is low on memory or disk, publishers are blocked on every node.
 //!
-//! Flow: a node notices its own state ([`Node::account`] for memory, [`watch_disk`] for disk), tells its sessions and all linked nodes, and tells a node that
+//! Flow: a node notices its own state ([`watermarks`]), tells its sessions and all linked nodes, and tells a node that
 //! is linked anew. What a peer has said counts while it is linked.
 //! Cost: whether there is any alarm is one load.
+
+pub(crate) mod watermarks;
 
 use crate::node::Node;
 use crate::sessions::connection::Inbox;
@@ -12,11 +14,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use warren_model::NodeId;
-
-/// How often free disk space is looked at.
-const LOOK_AT_DISK: Duration = Duration::from_millis(500);
 
 /// Says how many bytes are free where the node keeps its data; `None` if that cannot be told now.
 #[derive(Clone)]
@@ -170,29 +168,6 @@ fn says(low: Low) -> ToNode {
     ToNode::Low {
         memory: low.memory,
         disk: low.disk,
-    }
-}
-
-/// Watches free disk space until the node stops.
-pub(crate) async fn watch_disk(node: Arc<Node>) {
-    let Some(disk) = node.config().free_disk.clone() else {
-        return;
-    };
-    let limit = node.settings().disk_free_limit_bytes;
-    while !node.is_stopping() {
-        if let Some(free) = disk.ask() {
-            let disk = free < limit;
-            if disk != node.low().disk {
-                tracing::warn!(
-                    free,
-                    limit,
-                    low = disk,
-                    "free disk space has crossed its limit"
-                );
-            }
-            node.set_low(|low| low.disk = disk);
-        }
-        tokio::time::sleep(LOOK_AT_DISK).await;
     }
 }
 

@@ -1,0 +1,172 @@
+//! A node's own memory and disk against their limits, which an operator may change while it runs.
+//!
+//! Cost: a change of the bytes in memory is one addition and two loads.
+
+use crate::access::audit::{self, Who};
+use crate::config::Settings;
+use crate::inquiry::Inquiry;
+use crate::node::Node;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::NodeId;
+
+/// How often free disk space is looked at.
+const LOOK_AT_DISK: Duration = Duration::from_millis(500);
+
+/// An amount of memory or disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Amount {
+    /// In bytes.
+    Bytes(u64),
+    /// As a multiple of the memory that the node's process may take.
+    OfMemory(f64),
+}
+
+/// New limits of a node. They last until it is started again.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewWatermarks {
+    /// Publishers are blocked when messages take so much memory; with 0, at once.
+    pub memory: Option<Amount>,
+    /// Publishers are blocked when less is free on the disk.
+    pub disk_free: Option<Amount>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Watermarks {
+    queued_bytes: AtomicU64,
+    is_low_on_memory: AtomicBool,
+    memory_limit: AtomicU64,
+    disk_free_limit: AtomicU64,
+}
+
+impl Watermarks {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        Self {
+            queued_bytes: AtomicU64::new(0),
+            is_low_on_memory: AtomicBool::new(false),
+            memory_limit: settings.memory_limit_bytes.into(),
+            disk_free_limit: settings.disk_free_limit_bytes.into(),
+        }
+    }
+
+    pub(crate) fn memory_limit(&self) -> u64 {
+        self.memory_limit.load(SeqCst)
+    }
+
+    pub(crate) fn disk_free_limit(&self) -> u64 {
+        self.disk_free_limit.load(SeqCst)
+    }
+
+    /// Whether the memory alarm is to begin or to end. It ends a tenth below its limit.
+    fn has_crossed(&self) -> bool {
+        let (bytes, limit) = (self.queued_bytes.load(SeqCst), self.memory_limit());
+        if self.is_low_on_memory.load(SeqCst) {
+            bytes < limit - limit / 10
+        } else {
+            bytes >= limit
+        }
+    }
+}
+
+impl Node {
+    /// Record bytes in this node's queues.
+    pub fn queued_bytes(&self) -> u64 {
+        self.watermarks.queued_bytes.load(SeqCst)
+    }
+
+    /// The bytes of a lane or a connection have changed.
+    pub(crate) fn account(self: &Arc<Self>, before: u64, after: u64) {
+        let bytes = &self.watermarks.queued_bytes;
+        bytes.fetch_add(after.wrapping_sub(before), SeqCst);
+        look_at_memory(self);
+    }
+
+    /// Changes the limits of the node of this id and name. False if it does not answer in time.
+    pub async fn set_watermarks(
+        self: &Arc<Self>,
+        who: &Who,
+        (node, name): (NodeId, &str),
+        new: NewWatermarks,
+        deadline: Duration,
+    ) -> bool {
+        let (inquiry, until) = (Inquiry::SetWatermarks { new }, Instant::now() + deadline);
+        let is_done = self.ask::<()>(node, &inquiry, until).await.is_some();
+        audit::watermarks_set(who, name, &serde_json::json!(new).to_string(), is_done);
+        is_done
+    }
+}
+
+/// Changes this node's limits. Its alarms have followed when this returns.
+pub(crate) fn set(node: &Arc<Node>, new: NewWatermarks) {
+    let bytes = |amount| match amount {
+        Amount::Bytes(bytes) => bytes,
+        Amount::OfMemory(times) => (node.settings().memory_bytes as f64 * times) as u64,
+    };
+    let marks = &node.watermarks;
+    for (limit, new) in [
+        (&marks.memory_limit, new.memory),
+        (&marks.disk_free_limit, new.disk_free),
+    ] {
+        if let Some(amount) = new {
+            limit.store(bytes(amount), SeqCst);
+        }
+    }
+    let (memory, disk_free) = (marks.memory_limit(), marks.disk_free_limit());
+    tracing::info!(
+        memory,
+        disk_free,
+        "an operator has set the limits of alarms"
+    );
+    look_at_memory(node);
+    look_at_disk(node);
+}
+
+fn look_at_memory(node: &Arc<Node>) {
+    let marks = &node.watermarks;
+    // Asked again under the alarms' lock and after it, since other threads count meanwhile.
+    while marks.has_crossed() {
+        node.set_low(|low| {
+            if !marks.has_crossed() {
+                return;
+            }
+            low.memory = !marks.is_low_on_memory.fetch_not(SeqCst);
+            let (bytes, limit) = (node.queued_bytes(), marks.memory_limit());
+            if low.memory {
+                tracing::warn!(bytes, limit, "this node's queues hold too much in memory");
+            } else {
+                tracing::info!(bytes, limit, "this node's queues hold less again");
+            }
+        });
+    }
+}
+
+fn look_at_disk(node: &Arc<Node>) {
+    let Some(free) = node.config().free_disk.as_ref().and_then(|disk| disk.ask()) else {
+        return;
+    };
+    node.set_low(|low| {
+        let limit = node.watermarks.disk_free_limit();
+        if std::mem::replace(&mut low.disk, free < limit) != low.disk {
+            tracing::warn!(
+                free,
+                limit,
+                low = low.disk,
+                "free disk space has crossed its limit"
+            );
+        }
+    });
+}
+
+/// Watches free disk space until the node stops.
+pub(crate) async fn watch_disk(node: Arc<Node>) {
+    while node.config().free_disk.is_some() && !node.is_stopping() {
+        look_at_disk(&node);
+        tokio::time::sleep(LOOK_AT_DISK).await;
+    }
+}

@@ -1,0 +1,82 @@
+//! The limits of the memory and disk alarms, as rabbitmqctl's users write them.
+
+use serde_json::{Value, json};
+
+use super::super::Context;
+use crate::client::{Method, segment};
+use crate::failure::Failure;
+
+/// `set_vm_memory_high_watermark FRACTION`, or `absolute SIZE`.
+pub fn set_memory(context: &Context, words: &[String]) -> Result<(), Failure> {
+    let amount = match words {
+        [part] => of_memory(part, 1.0),
+        [kind, size] if kind == "absolute" => bytes(size),
+        _ => None,
+    };
+    let usage = "give a part of the memory from 0 to 1, or `absolute` and a size such as 2GiB";
+    set(context, "memory", amount, usage)
+}
+
+/// `set_disk_free_limit SIZE`, or `mem_relative FACTOR`.
+pub fn set_disk_free(context: &Context, words: &[String]) -> Result<(), Failure> {
+    let amount = match words {
+        [size] => bytes(size),
+        [kind, times] if kind == "mem_relative" => of_memory(times, f64::MAX),
+        _ => None,
+    };
+    let usage = "give a size such as 5GB, or `mem_relative` and a factor such as 1.5";
+    set(context, "disk_free", amount, usage)
+}
+
+fn set(context: &Context, key: &str, amount: Option<Value>, usage: &str) -> Result<(), Failure> {
+    let amount = amount.ok_or_else(|| Failure::Usage(usage.to_owned()))?;
+    let overview = context.client.get("/api/overview", &[])?;
+    let node = overview["node"].as_str().unwrap_or_default();
+    let path = format!("/api/nodes/{}/watermarks", segment(node));
+    let done = format!("the limit holds on {node} until that is started again");
+    context.change(Method::Put, &path, Some(&json!({key: amount})), &done)
+}
+
+fn of_memory(text: &str, most: f64) -> Option<Value> {
+    let times: f64 = text.parse().ok()?;
+    (0.0..=most)
+        .contains(&times)
+        .then(|| json!({"of_memory": times}))
+}
+
+/// RabbitMQ's units: `kB` is 1000 bytes; `k`, `Ki` and `kiB` are 1024.
+fn bytes(text: &str) -> Option<Value> {
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = text[digits.len()..].to_ascii_lowercase();
+    let factor = match unit.split_at_checked(1) {
+        None => 1,
+        Some((prefix, rest)) => {
+            let base: u64 = match rest {
+                "b" => 1000,
+                "" | "i" | "ib" => 1024,
+                _ => return None,
+            };
+            base.pow("kmgtp".find(prefix)? as u32 + 1)
+        }
+    };
+    Some(json!({"bytes": digits.parse::<u64>().ok()?.checked_mul(factor)?}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_rabbitmqs_units() {
+        let read = |text| bytes(text).and_then(|amount| amount["bytes"].as_u64());
+        let good = ["7", "2kB", "2k", "1MiB", "3GB", "1Gi"].map(read);
+        assert_eq!(
+            good,
+            [7, 2000, 2048, 1 << 20, 3_000_000_000, 1 << 30].map(Some)
+        );
+        assert_eq!(
+            ["", "GB", "-1", "1x", "1MBit", "99999PB", "1ü"].map(read),
+            [None; 7]
+        );
+    }
+}
