@@ -556,3 +556,11 @@ def test_update_secret_applies_the_present_permissions(nodes, target):
     api.delete("permissions", nodes.vhost, "guest")
     connection.send(0, "connection.update-secret", new_secret="guest")
     connection.expect_close(530)
+
+
+def test_frames_before_the_login_have_a_limit_of_their_own(tmp_path):
+    with own_cluster(tmp_path, size=1, limits={"initial_frame_max": 4096}) as cluster:
+        Connection(cluster.amqp(1), properties={"note": "x" * 3000}).close()
+        with pytest.raises(ConnectionClosed) as refused:
+            Connection(cluster.amqp(1), properties={"note": "x" * 4096})
+        assert refused.value.code == 501

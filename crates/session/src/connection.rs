@@ -12,6 +12,7 @@
 use crate::channel::{Channel, State};
 use crate::channels::Channels;
 use crate::consumers::ConsumerEntry;
+use crate::offer::{Identity, Limits};
 use crate::publish::whole_publish;
 use crate::{Fault, Flow, Host, MessageCounts, Reply, Request};
 use bytes::Buf;
@@ -25,48 +26,8 @@ use warren_protocol::{
     RawFrame, ShortStr, UNEXPECTED_FRAME, method_id, parse_frame, write_heartbeat,
 };
 
-/// Before tuning, a frame may be this long: client properties are small.
-const HANDSHAKE_FRAME_MAX: u32 = 64 * 1024;
 /// When channels have so many bytes of frames waiting for replies, the connection is not read from.
 const BACKLOG_MAX: usize = 1024 * 1024;
-
-/// What the server says of itself in connection.start.
-#[derive(Clone, Debug)]
-pub struct Identity {
-    /// Version of RabbitMQ's behaviour that clients may count on: some, kombu among them, choose by product and version.
-    pub compatible_version: String,
-    /// Warren's own version.
-    pub version: String,
-    /// Cluster name.
-    pub cluster_name: String,
-    /// Node name.
-    pub node_name: String,
-}
-
-/// What the server offers and allows.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// How many channels a connection may have open; 0: no limit.
-    pub channel_max: u16,
-    /// Largest frame in bytes; 0: no limit.
-    pub frame_max: u32,
-    /// Suggested heartbeat, in seconds; 0: none.
-    pub heartbeat_s: u16,
-    /// Largest message body in bytes.
-    pub message_max: u64,
-}
-
-impl Default for Limits {
-    /// RabbitMQ's.
-    fn default() -> Self {
-        Self {
-            channel_max: 2047,
-            frame_max: 131_072,
-            heartbeat_s: 60,
-            message_max: 16 * 1024 * 1024,
-        }
-    }
-}
 
 /// Where the connection stands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -166,7 +127,7 @@ impl Session {
         let core = Core {
             out: Vec::new(),
             session,
-            frame_max: HANDSHAKE_FRAME_MAX,
+            frame_max: limits.initial_frame_max,
             message_max: limits.message_max,
             user: String::new(),
             vhost: String::new(),
@@ -383,7 +344,9 @@ impl Session {
 
     fn frame_limit(&self) -> u32 {
         match self.phase {
-            Phase::Header | Phase::StartOk | Phase::Login | Phase::TuneOk => HANDSHAKE_FRAME_MAX,
+            Phase::Header | Phase::StartOk | Phase::Login | Phase::TuneOk => {
+                self.limits.initial_frame_max
+            }
             // No limit agreed: a whole message in one frame, with room for its frame.
             Phase::Open | Phase::Running | Phase::Ending | Phase::Closing | Phase::Closed
                 if self.core.frame_max == 0 =>

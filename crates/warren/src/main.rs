@@ -566,6 +566,7 @@ fn node_config(file: &File, files: Files, tls: Tls) -> Config {
             limits: Limits {
                 channel_max: limits.channel_max,
                 frame_max: limits.frame_max,
+                initial_frame_max: limits.initial_frame_max,
                 heartbeat_s: limits.heartbeat_s,
                 message_max: limits.message_bytes_max,
             },

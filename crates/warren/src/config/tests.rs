@@ -1,0 +1,170 @@
+//! The example files, and what is said of mistakes.
+
+use super::*;
+
+fn error(text: &str) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("node.toml");
+    std::fs::write(&path, text).unwrap();
+    File::load(&path).unwrap_err().to_string()
+}
+
+/// The files that come with the repository are read, also with all that is commented out in them, and that has the values by default.
+#[test]
+fn the_examples_explain_every_limit() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
+    for name in ["node1", "node2", "node3", "single", "package/warren"] {
+        let path = folder.join(name).with_extension("toml");
+        File::load(&path).unwrap();
+        let is_key = |text: &str| text.bytes().all(|b| b == b'_' || b.is_ascii_lowercase());
+        let meant = |line: &str| {
+            let commented = line.strip_prefix("# ").filter(|text| {
+                text.starts_with('[') || text.split_once(" = ").is_some_and(|(k, _)| is_key(k))
+            });
+            commented.unwrap_or(line).to_owned() + "\n"
+        };
+        let text = std::fs::read_to_string(&path).unwrap();
+        let text: String = text.lines().map(meant).collect();
+        let file: File = toml::from_str(&text).unwrap_or_else(|e| panic!("{name}: {e}"));
+        assert!(
+            file.client_tls.is_some() && file.tracing.otlp_ca.is_some(),
+            "{name}"
+        );
+        let limits = format!("{:#?}", LimitsSection::default());
+        assert_eq!(format!("{:#?}", file.limits), limits, "{name}");
+        let table: toml::Table = toml::from_str(&text).unwrap();
+        let fields = limits.lines().filter(|line| line.starts_with("    "));
+        for key in fields.filter_map(|line| line.trim().split_once(": ")) {
+            assert!(
+                table["limits"].get(key.0).is_some(),
+                "{name}: limits.{}",
+                key.0
+            );
+        }
+    }
+}
+
+#[test]
+fn names_of_this_machine_are_addresses() {
+    let file: File = toml::from_str("[amqp]\nlisten = \"localhost:5672\"").unwrap();
+    assert_eq!(file.amqp.listen, SocketAddr::from(([127, 0, 0, 1], 5672)));
+    assert_eq!(file.amqp.tls_listen, None);
+    let wrong = error("[amqp]\nlisten = \"localhost\"");
+    assert!(wrong.contains("\"localhost\" is no address"), "{wrong}");
+    assert!(wrong.contains("line 2"), "{wrong}");
+}
+
+#[test]
+fn an_empty_file_is_noticed() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("node.toml");
+    for (text, is_empty) in [("", true), ("# [node]\n", true), ("[log]\n", false)] {
+        std::fs::write(&path, text).unwrap();
+        assert_eq!(File::load(&path).unwrap().is_empty, is_empty, "{text}");
+    }
+}
+
+#[test]
+fn the_line_is_that_of_the_key_in_its_own_section() {
+    for (text, line, key) in [
+        (
+            "[cluster]\nname = \"c\"\n\n[node]\nname = \"\"\n",
+            5,
+            "node.name",
+        ),
+        ("cluster.name = \"c\"\nnode.name = \"\"\n", 2, "node.name"),
+        (
+            "[amqp]\n# tls_listen\n\n[http]\ntls_listen = \"127.0.0.1:1\"\n",
+            5,
+            "http.tls_listen",
+        ),
+        // The name that is wrong is the one by default.
+        (
+            "[cluster]\nname = \"c\"\npeers = [{ name = \"a\", address = \"h:1\" }]\n[node]\n",
+            4,
+            "node.name",
+        ),
+        (
+            "[limits]\nframe_max = 1\n[[cluster.peers]]\nname = \"node1\"\naddress = \"h\"\n",
+            3,
+            "cluster.peers",
+        ),
+    ] {
+        let message = error(text);
+        assert!(
+            message.contains(&format!("node.toml:{line}: {key} = ")),
+            "{message}"
+        );
+    }
+    // Neither is there: no line is.
+    let text = "[amqp]\ntls_listen = \"127.0.0.1:1\"\n[cluster]\npeers = [{ name = \"node1\", address = \"h:1\" }, { name = \"b\", address = \"h:2\" }]\n";
+    let message = error(text);
+    assert!(message.contains("node.toml: tls = "), "{message}");
+}
+
+#[test]
+fn mistakes_name_file_line_key_and_what_is_allowed() {
+    let unknown = error("[node]\nname = \"a\"\n\n[amqp]\nlisen = \"127.0.0.1:1\"\n");
+    assert!(
+        unknown.contains("node.toml")
+            && unknown.contains("line 5")
+            && unknown.contains("lisen")
+            && unknown.contains("listen"),
+        "{unknown}"
+    );
+    let level = error("[log]\nlevel = \"loud\"\n");
+    assert!(
+        level.contains("line 2") && level.contains("loud") && level.contains("debug"),
+        "{level}"
+    );
+    let range = error("[cluster]\nname = \"c\"\nshards = 0\n");
+    assert!(
+        range.contains("node.toml:3")
+            && range.contains("cluster.shards")
+            && range.contains("1 to 4096"),
+        "{range}"
+    );
+    let tls = error("[amqp]\ntls_listen = \"127.0.0.1:5671\"\n");
+    assert!(
+        tls.contains("node.toml:2") && tls.contains("[client_tls]"),
+        "{tls}"
+    );
+    let verify = error("[client_tls]\ncertificate = \"a\"\nkey = \"b\"\nverify = \"required\"\n");
+    assert!(
+        verify.contains("node.toml:4") && verify.contains("client_tls.ca"),
+        "{verify}"
+    );
+    let version = error("[client_tls]\ncertificate = \"a\"\nkey = \"b\"\nmin_version = \"1.1\"\n");
+    assert!(
+        version.contains("line 4") && version.contains("1.2"),
+        "{version}"
+    );
+    let checks = error("[authorization]\nqueue_write_checks = \"some\"\n");
+    assert!(
+        checks.contains("line 2") && checks.contains("boolean"),
+        "{checks}"
+    );
+    let endpoint = error("[tracing]\notlp_endpoint = \"127.0.0.1:4318\"\n");
+    assert!(
+        endpoint.contains("node.toml:2") && endpoint.contains("http://host:port"),
+        "{endpoint}"
+    );
+    for text in [
+        "[tracing]\notlp_endpoint = \"https://127.0.0.1:4318\"\n",
+        "[tracing]\notlp_endpoint = \"http://127.0.0.1:4318\"\notlp_ca = \"ca.pem\"\n",
+        "[tracing]\notlp_ca = \"ca.pem\"\n",
+    ] {
+        let ca = error(text);
+        assert!(
+            ca.contains("tracing.otlp_ca") && ca.contains("https://host:port"),
+            "{ca}"
+        );
+    }
+    let peer = error(
+        "[node]\nname = \"x\"\n[cluster]\npeers = [{ name = \"a\", address = \"127.0.0.1:1\" }]\n",
+    );
+    assert!(
+        peer.contains("node.name") && peer.contains("must be one of cluster.peers: a"),
+        "{peer}"
+    );
+}
