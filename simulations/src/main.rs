@@ -117,7 +117,7 @@ enum Action {
     Pinned {
         /// Begins no further seed after so many minutes of real time, and says how many were left out.
         #[arg(long, value_name = "MINUTES")]
-        limit: Option<u16>,
+        limit: Option<f64>,
     },
     /// Runs seeds that are drawn from a commit's id, some of each kind; fails if any does.
     Fresh {
@@ -441,11 +441,11 @@ fn replay(
     Ok(report.violation.is_none())
 }
 
-fn run_pinned(limit_minutes: Option<u16>) -> anyhow::Result<bool> {
+fn run_pinned(limit_minutes: Option<f64>) -> anyhow::Result<bool> {
     let source = Source {
         seeds: Box::new(pinned().map(|(seed, _)| seed)),
         minutes: None,
-        limit: limit_minutes.map(|minutes| Duration::from_secs(60 * u64::from(minutes))),
+        limit: length(limit_minutes),
     };
     let (held, run) = many(source, None)?;
     let left_out = pinned().count() as u64 - run;

@@ -4,7 +4,8 @@
 use std::process::{Command, Output};
 
 fn simulate(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_warren-simulations"))
+    let given = std::env::var_os("WARREN_SIMULATOR");
+    Command::new(given.unwrap_or_else(|| env!("CARGO_BIN_EXE_warren-simulations").into()))
         .args(arguments)
         .output()
         .unwrap()

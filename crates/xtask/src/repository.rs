@@ -8,9 +8,8 @@ use anyhow::{Context as _, Result};
 use crate::run::{self, EX_DATA, Stop};
 use crate::toolchain;
 
-/// Cargo's arguments that build the release binaries.
-const SHIPPED: [&str; 10] = [
-    "build",
+/// Cargo's arguments that choose the release binaries.
+const SHIPPED: [&str; 9] = [
     "--release",
     "--package",
     "warren",
@@ -20,6 +19,14 @@ const SHIPPED: [&str; 10] = [
     "xtask",
     "--package",
     "warren-crash",
+];
+
+/// These choose the simulator beside [`SHIPPED`], so that it shares most dependencies with those.
+const SIMULATOR: [&str; 4] = [
+    "--package",
+    "warren-simulations",
+    "--features",
+    "warren-simulations/planted-bugs",
 ];
 
 /// Cargo's arguments that choose what tests are compiled from: always all of it, in the profile for development. Cargo chooses the features of dependencies for all
@@ -93,13 +100,16 @@ impl Repository {
     /// Builds the release binaries. Always all of them: cargo chooses the features of what they depend on for all packages that it is asked to build, and
     /// with another choice it would build half of that anew, RocksDB included.
     pub fn build(&self) -> Result<()> {
-        run::visibly(&mut self.cargo(&SHIPPED))
+        run::visibly(self.cargo(&["build"]).args(SHIPPED))
     }
 
     /// Builds one of the release binaries of another checkout, with what is compiled here already. It takes the place of this one's until [`Self::build`] is called again.
     pub fn build_at(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
-        let mut cargo = self.cargo(&SHIPPED);
-        cargo.args(["--bin", program]).current_dir(checkout);
+        let mut cargo = self.cargo(&["build"]);
+        cargo
+            .args(SHIPPED)
+            .args(["--bin", program])
+            .current_dir(checkout);
         // It has to work, not to be fast. Each of its packages needs another level than ours, or cargo
         // takes the one for the other. They are named because a setting for "*" reaches build scripts
         // and macros, too, so that most dependencies would be compiled anew.
@@ -121,8 +131,25 @@ impl Repository {
 
     /// Runs the tests of these targets.
     pub fn test(&self, targets: &[&str]) -> Result<()> {
-        let words = [&["test", "--no-fail-fast"], &TESTED[..], targets].concat();
-        run::visibly(&mut self.cargo(&words))
+        let mut cargo = self.cargo(&["test", "--no-fail-fast"]);
+        run::visibly(cargo.args(TESTED).args(targets))
+    }
+
+    /// Runs the tests of the simulator's binary on the optimised one.
+    pub fn test_simulator(&self) -> Result<()> {
+        let mut cargo = self.cargo(&["test", "--test", "seeds"]);
+        run::visibly(
+            cargo
+                .args(TESTED)
+                .env("WARREN_SIMULATOR", self.build_simulator()?),
+        )
+    }
+
+    /// Builds the simulator. Optimising it costs less than a hundred seeds gain by that.
+    pub fn build_simulator(&self) -> Result<PathBuf> {
+        let mut cargo = self.cargo(&["build", "--bin", "warren-simulations"]);
+        run::visibly(cargo.args(SHIPPED).args(SIMULATOR))?;
+        Ok(self.binaries.join("warren-simulations"))
     }
 
     /// Builds a program that only tests use, from what they have compiled.
@@ -153,10 +180,14 @@ fn packages_of(checkout: &Path) -> Result<Vec<String>> {
     let path = checkout.join("Cargo.lock");
     let lock = std::fs::read_to_string(&path)
         .with_context(|| format!("cannot read {}", path.display()))?;
-    let packages = lock.split("[[package]]\nname = \"").skip(1);
-    let own = packages.filter(|package| !package.contains("\nsource = "));
+    let lock: toml::Table = lock.parse()?;
+    let packages = lock.get("package").and_then(toml::Value::as_array);
+    let own = packages
+        .into_iter()
+        .flatten()
+        .filter(|package| package.get("source").is_none());
     Ok(own
-        .filter_map(|package| Some(package.split_once('"')?.0.to_owned()))
+        .filter_map(|package| Some(package.get("name")?.as_str()?.to_owned()))
         .collect())
 }
 

@@ -28,6 +28,6 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
 /// Builds and runs the simulator with these arguments.
 pub fn simulate(repository: &Repository, arguments: &[&str]) -> Result<()> {
-    let simulator = repository.build_tested("warren-simulations")?;
+    let simulator = repository.build_simulator()?;
     run::visibly(repository.command(simulator).args(arguments))
 }

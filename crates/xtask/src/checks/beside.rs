@@ -9,6 +9,9 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::repository::Repository;
 
+/// Enough for the summaries of pytest and of the simulator.
+const LAST_LINES: usize = 12;
+
 /// A command that runs meanwhile.
 pub struct Beside {
     name: String,
@@ -42,10 +45,19 @@ impl Beside {
 
     /// Waits for its end, and shows what it has printed.
     pub fn finish(mut self) -> Result<()> {
-        let status = self.child.wait()?;
+        let result = self.wait();
         println!("{}:\n{}", self.name, fs::read_to_string(&self.log)?);
+        result
+    }
+
+    /// Waits for its end. A failure has the last lines that it has printed.
+    pub fn wait(&mut self) -> Result<()> {
+        let status = self.child.wait()?;
         if !status.success() {
-            bail!("{} ended with {status}", self.name);
+            let log = fs::read_to_string(&self.log)?;
+            let before = log.lines().count().saturating_sub(LAST_LINES);
+            let last: Vec<&str> = log.lines().skip(before).collect();
+            bail!("{} ended with {status}\n{}", self.name, last.join("\n"));
         }
         Ok(())
     }
@@ -107,11 +119,22 @@ mod tests {
             root: target.path().to_path_buf(),
             binaries: target.path().join("release"),
         };
-        let start =
-            |program: &str| Beside::start(&repository, program, &mut idle(&repository, program));
+        let start = |script: &str| {
+            Beside::start(
+                &repository,
+                "sh",
+                idle(&repository, "sh").args(["-c", script]),
+            )
+        };
         assert!(start("true")?.finish().is_ok());
-        let failed = start("false")?.finish().map_err(|error| error.to_string());
-        assert!(failed.is_err_and(|text| text.contains("false ended with ")));
+        let failed = start("seq 99; false")?
+            .wait()
+            .map_err(|error| error.to_string());
+        let text = failed.err().unwrap_or_default();
+        assert!(
+            text.starts_with("sh ended with exit status: 1\n88\n") && text.ends_with("\n99"),
+            "{text}"
+        );
         Ok(())
     }
 }

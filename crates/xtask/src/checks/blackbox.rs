@@ -79,6 +79,7 @@ fn all(repository: &Repository, pytest: impl Fn() -> Command) -> Result<()> {
     // Its cluster has the same ports as the shared one.
     let one = in_own_network(&part("one"));
     let mut beside = vec![
+        ("shared", part("shared")),
         ("own", part("own")),
         ("admin", part("admin")),
         ("waiting", part("waiting")),
@@ -94,8 +95,7 @@ fn all(repository: &Repository, pytest: impl Fn() -> Command) -> Result<()> {
             Beside::start(repository, &format!("blackbox-{part}"), &mut pytest)
         })
         .collect::<Result<_>>()?;
-    let mut results = vec![run::visibly(&mut part("shared"))];
-    results.extend(beside.into_iter().map(Beside::finish));
+    let mut results: Vec<_> = beside.into_iter().map(Beside::finish).collect();
     results.extend(after.into_iter().map(|name| run::visibly(&mut part(name))));
     results.into_iter().collect()
 }

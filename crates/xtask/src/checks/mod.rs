@@ -1,8 +1,8 @@
 //! `cargo xtask test`: every check, from the quick to the slow.
 //!
-//! Lints, unit tests and the simulator are compiled in the profile for development, whose optimisation costs less than it saves them, and all with one choice of
-//! features: cargo compiles nothing twice for them. Tests of real processes take the release binaries. The runners print their own results; a step only adds its
-//! heading and its time.
+//! Lints and unit tests are compiled in the profile for development, with one choice of features.
+//! Tests of real processes take the release binaries, and the simulator is optimised like them. The
+//! runners print their own results; a step only adds its heading and its time.
 
 mod beside;
 mod blackbox;
@@ -70,6 +70,8 @@ enum Step {
     Doc,
     /// What earlier releases promise: their stored data, commands, flags, routes, metrics and configuration.
     Released,
+    /// Compiles the simulator and the Rust client of the black-box tests.
+    Programs,
     /// The simulator: seeds that once failed, and a hundred short ones.
     Simulate,
     /// `cargo xtask cluster` with all that it can do, and a server without a configuration.
@@ -93,6 +95,8 @@ const QUICK: [Step; 6] = [
     Step::Clippy,
     Step::Pure,
 ];
+/// Cargo lets one build at a time into a folder, so these end before anything runs side by side.
+const PREPARING: [Step; 2] = [Step::Released, Step::Programs];
 /// Tests of real processes, which wait most of the time.
 const WAITING: [Step; 3] = [Step::Blackbox, Step::Cluster, Step::Crash];
 /// These run beside them, on the processor time that they leave.
@@ -117,10 +121,13 @@ impl Step {
                 fuzz_targets(repository)
             }
             Self::Pure => cargo(&[&["test"], &*rules::pure_packages()].concat()),
-            Self::Compile => repository.test(&["--lib", "--bins", "--tests", "--no-run"]),
-            Self::Unit => repository.test(&["--lib", "--bins", "--tests"]),
+            Self::Compile => repository.test(&["--tests", "--no-run"]),
+            Self::Unit => repository.test(&["--tests"]),
             Self::Doc => repository.test(&["--doc"]),
             Self::Released => released::check(repository),
+            Self::Programs => {
+                blackbox::lapin(repository).and_then(|_| repository.build_simulator().map(drop))
+            }
             Self::Simulate => simulations::fixed(repository, limit),
             Self::Cluster => cluster::check(repository),
             Self::Blackbox => blackbox::run(repository, &arguments.pytest),
@@ -203,18 +210,20 @@ struct Checks<'a> {
 impl Checks<'_> {
     /// All steps, those that compute beside those that wait.
     fn all(&mut self) -> Result<()> {
-        // `unit` has the pure crates' tests, too; by themselves they are compiled with other features.
-        let [lints @ .., _pure] = QUICK;
-        self.steps(&lints)?;
-        self.steps(&[Step::Released])?;
+        self.steps(&QUICK)?;
+        self.steps(&PREPARING)?;
         if self.is_over() {
             return Ok(());
         }
-        blackbox::lapin(self.repository)?;
-        let simulator = self.beside(&BESIDE)?;
+        let mut simulator = self.beside(&BESIDE)?;
         let result = self.steps(&[WAITING, LAST].concat());
         let begin = simulator.began();
-        let simulated = simulator.finish();
+        // A failure stays at the end of the output, where people look for it.
+        let simulated = if self.is_over() {
+            simulator.wait()
+        } else {
+            simulator.finish()
+        };
         self.note("simulator", begin.elapsed(), simulated);
         result
     }
@@ -285,7 +294,7 @@ mod tests {
 
     #[test]
     fn without_names_every_step_is_run_once() {
-        let all = [&QUICK[..], &[Step::Released], &WAITING, &BESIDE, &LAST].concat();
+        let all = [&QUICK[..], &PREPARING, &WAITING, &BESIDE, &LAST].concat();
         for step in Step::value_variants() {
             let times = all.iter().filter(|other| *other == step).count();
             assert_eq!(times, usize::from(*step != Step::Quick), "{step:?}");

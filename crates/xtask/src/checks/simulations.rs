@@ -15,14 +15,15 @@ const FRESH_MINUTES: u64 = 5;
 const FEW_BUGS: &str = "6";
 /// After so many real minutes no further planted bug is looked for.
 const BUGS_MINUTES: &str = "2";
-/// So many must be left for planted bugs to be looked for at all: the simulator is built with them first.
-const BUGS_NEED_MINUTES: u64 = 6;
+/// So many must be left for planted bugs to be looked for at all.
+const BUGS_NEED_MINUTES: u64 = 2;
 
 /// Seeds that are run always beside those that once failed: short ones.
 const FIRST_SEEDS: [&str; 5] = ["run", "--first", "6000000", "--seeds", "100"];
 
 /// The first short seeds, and those that once failed, as far as the limit allows.
 pub fn fixed(repository: &Repository, limit: Limit) -> Result<()> {
+    repository.test_simulator()?;
     for words in [&FIRST_SEEDS[..], &["pinned"]] {
         let minutes = limit.minutes_left(u16::MAX.into()).max(1).to_string();
         simulate(repository, &[words, &["--limit", &minutes]].concat())?;
