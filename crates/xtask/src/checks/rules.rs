@@ -45,11 +45,18 @@ const ARROWS: &[(&str, &[&str])] = &[
         "warrenctl",
         &["warren-node", "warren-management", "warren-certificates"],
     ),
-    ("warren-bench", &["warren-node", "warren-management"]),
+    ("warren-client", &["warren-protocol"]),
+    (
+        "warren-bench",
+        &["warren-node", "warren-management", "warren-client"],
+    ),
     // It judges the server from outside, and knows only the wire.
-    ("warren-crash", &["warren-protocol"]),
-    ("xtask", &["warren-protocol", "warren-certificates"]),
-    ("warren-simulations", &["warren-node", "warren-management"]),
+    ("warren-crash", &["warren-client"]),
+    ("xtask", &["warren-client", "warren-certificates"]),
+    (
+        "warren-simulations",
+        &["warren-node", "warren-management", "warren-client"],
+    ),
     // A client like any other: it knows nothing of ours.
     ("warren-client-lapin", &[]),
 ];

@@ -1,0 +1,122 @@
+//! Puts the broker's frames together to events.
+//!
+//! A content is a method, one header, and exactly as much body as that announces, with nothing but
+//! heartbeats between them. As there is one channel, the frames' channel numbers are not looked at.
+//!
+//! Cost: a message's names and body are copied; outcomes and answers allocate nothing.
+
+use warren_protocol::{FrameKind, Method, RawFrame, ShortStr, parse_content_header, parse_frame};
+
+use crate::{Answer, Closed, Delivery, End, Event, Input};
+
+/// What is remembered between the frames of a connection.
+#[derive(Debug, Default)]
+pub struct Assembler {
+    /// An event whose body is not complete yet.
+    partial: Option<Event>,
+    /// That body's size, once its header has come.
+    size: Option<u64>,
+}
+
+impl Assembler {
+    /// Consumes frames up to the next event; none if the input does not hold all of it yet.
+    pub fn next(&mut self, input: &mut Input, frame_max: u32) -> Result<Option<Event>, End> {
+        while let Some(frame) = parse_frame(input.unread(), frame_max)? {
+            let taken = self.take(frame);
+            // A close is consumed as well: after a channel's, the connection goes on.
+            input.consume(frame.wire_len());
+            if let Some(event) = taken? {
+                return Ok(Some(event));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes one frame, and returns the event that it completes.
+    pub fn take(&mut self, frame: RawFrame<'_>) -> Result<Option<Event>, End> {
+        let broken = |what: &str| Err(End::Broken(what.to_owned()));
+        match frame.kind {
+            FrameKind::Heartbeat => return Ok(None),
+            FrameKind::Method => {
+                let method = Method::decode(frame.payload)?;
+                if self.partial.is_some() {
+                    return broken(&format!("{} inside a content", method.name()));
+                }
+                Closed::check(&method)?;
+                self.partial = Some(event(method));
+            }
+            FrameKind::Header => {
+                let header = parse_content_header(frame.payload)?;
+                if self.partial.is_none() || self.size.is_some() {
+                    return broken("a content header out of place");
+                }
+                self.size = Some(header.body_size);
+            }
+            FrameKind::Body => match (self.size, self.body()) {
+                (_, None) => return broken("a body out of place"),
+                (None, Some(_)) => return broken("a body before its header"),
+                (Some(_), Some(body)) => body.extend_from_slice(frame.payload),
+            },
+        }
+        match (self.body().map(|body| body.len() as u64), self.size) {
+            (Some(got), Some(size)) if got > size => broken(&format!(
+                "a body of {got} bytes where {size} were announced"
+            )),
+            // Both are none for a method without content.
+            (got, size) if got == size => Ok(std::mem::take(self).partial),
+            _ => Ok(None),
+        }
+    }
+
+    fn body(&mut self) -> Option<&mut Vec<u8>> {
+        match self.partial.as_mut()? {
+            Event::Returned(body) => Some(body),
+            Event::Delivered(delivery) | Event::Got(delivery) => Some(&mut delivery.body),
+            Event::Outcome { .. } | Event::Cancelled(_) | Event::Blocked(_) | Event::Answer(_) => {
+                None
+            }
+        }
+    }
+}
+
+/// A method's event, with an empty body where one follows.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the rest are answers")]
+fn event(method: Method<'_>) -> Event {
+    let text = |text: ShortStr<'_>| text.to_string_lossy().into_owned();
+    let outcome = |tag, multiple, refused| Event::Outcome {
+        tag,
+        multiple,
+        refused,
+    };
+    match method {
+        Method::BasicAck(ack) => outcome(ack.delivery_tag, ack.multiple, false),
+        Method::BasicNack(nack) => outcome(nack.delivery_tag, nack.multiple, true),
+        Method::BasicReturn(_) => Event::Returned(Vec::new()),
+        Method::BasicDeliver(deliver) => Event::Delivered(Delivery {
+            consumer: text(deliver.consumer_tag),
+            tag: deliver.delivery_tag,
+            redelivered: deliver.redelivered,
+            exchange: text(deliver.exchange),
+            key: text(deliver.routing_key),
+            body: Vec::new(),
+        }),
+        Method::BasicGetOk(got) => Event::Got(Delivery {
+            consumer: String::new(),
+            tag: got.delivery_tag,
+            redelivered: got.redelivered,
+            exchange: text(got.exchange),
+            key: text(got.routing_key),
+            body: Vec::new(),
+        }),
+        Method::BasicCancel(cancel) => Event::Cancelled(text(cancel.consumer_tag)),
+        Method::ConnectionBlocked(_) => Event::Blocked(true),
+        Method::ConnectionUnblocked => Event::Blocked(false),
+        Method::ConnectionTune(tune) => Event::Answer(Answer::Tune(tune.frame_max)),
+        Method::QueueDeclareOk(ok) => Event::Answer(Answer::Declared {
+            ready: ok.message_count,
+            consumers: ok.consumer_count,
+        }),
+        Method::QueuePurgeOk(ok) => Event::Answer(Answer::Purged(ok.message_count)),
+        _ => Event::Answer(Answer::Other(method.name())),
+    }
+}

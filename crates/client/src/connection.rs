@@ -1,0 +1,130 @@
+//! A blocking connection: requests and their answers.
+//!
+//! Nothing here waits for ever: reads and writes time out every [`TICK`], and whoever waits looks
+//! at a deadline then. Socket and input are public for fast paths that take frames apart in place.
+
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use warren_protocol::Method;
+
+use crate::{Answer, Assembler, End, Error, Event, FRAME_MAX, Handshake, Input, Login};
+use crate::{is_timeout, request};
+
+/// How often a blocked read or write looks up.
+pub const TICK: Duration = Duration::from_millis(100);
+
+/// A connection with its channel open. It sends no heartbeats.
+#[derive(Debug)]
+pub struct Connection {
+    /// The socket; blocking, with timeouts of [`TICK`].
+    pub socket: TcpStream,
+    /// What has been read.
+    pub input: Input,
+    /// The negotiated frame size.
+    pub frame_max: u32,
+    assembler: Assembler,
+    patience: Duration,
+}
+
+impl Connection {
+    /// Connects and opens the channel. Connecting, each write and each wait may take `patience`.
+    pub fn open(address: SocketAddr, login: Login<'_>, patience: Duration) -> Result<Self, Error> {
+        let socket = TcpStream::connect_timeout(&address, patience)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(TICK))?;
+        socket.set_write_timeout(Some(TICK))?;
+        let mut connection = Self {
+            socket,
+            input: Input::default(),
+            frame_max: FRAME_MAX,
+            assembler: Assembler::default(),
+            patience,
+        };
+        let mut handshake = Handshake::new(login);
+        while let Some((bytes, answer)) = handshake.step() {
+            connection.send(&bytes)?;
+            if let Some(answer) = answer {
+                connection.frame_max = handshake.negotiate(connection.answer(answer)?);
+            }
+        }
+        Ok(connection)
+    }
+
+    /// Closes in order: the broker has then seen all that was sent, and freed what was held.
+    pub fn close(mut self) -> Result<(), Error> {
+        self.call(request::close())
+    }
+
+    /// Sends a request and waits for its [answer](Self::answer).
+    pub fn call<'a>(&mut self, method: impl Into<Method<'a>>) -> Result<(), Error> {
+        let method = method.into();
+        self.send(&request::frame(method))?;
+        self.answer(request::answer_to(&method)).map(drop)
+    }
+
+    /// Writes all of `bytes`.
+    pub fn send(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+        let since = Instant::now();
+        while !bytes.is_empty() {
+            match self.socket.write(bytes) {
+                Ok(count) => bytes = &bytes[count..],
+                Err(error) if is_timeout(&error) => self.in_time("read by the broker", since)?,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the answer of that name. Another answer or a cancel is an error; messages and
+    /// outcomes that come before it are passed over.
+    pub fn answer(&mut self, name: &'static str) -> Result<Answer, Error> {
+        let since = Instant::now();
+        loop {
+            match self.event_since(name, since)? {
+                Event::Answer(answer) if answer.name() == name => return Ok(answer),
+                other @ (Event::Answer(_) | Event::Got(_) | Event::Cancelled(_)) => {
+                    return Err(Error::Unexpected(Box::new(other), name));
+                }
+                Event::Outcome { .. }
+                | Event::Returned(_)
+                | Event::Delivered(_)
+                | Event::Blocked(_) => {}
+            }
+        }
+    }
+
+    /// Waits for the next event, whatever it is; `awaited` is for the error if none comes.
+    pub fn event(&mut self, awaited: &'static str) -> Result<Event, Error> {
+        self.event_since(awaited, Instant::now())
+    }
+
+    /// After a failure: reads on while something comes, for the reason that the broker gave.
+    pub fn close_reason(&mut self) -> Option<End> {
+        loop {
+            match self.assembler.next(&mut self.input, self.frame_max) {
+                Ok(Some(_)) => {}
+                Ok(None) => _ = self.input.fill(&mut self.socket).ok()??,
+                Err(end) => return Some(end),
+            }
+        }
+    }
+
+    fn event_since(&mut self, awaited: &'static str, since: Instant) -> Result<Event, Error> {
+        loop {
+            if let Some(event) = self.assembler.next(&mut self.input, self.frame_max)? {
+                return Ok(event);
+            }
+            self.in_time(awaited, since)?;
+            self.input.fill(&mut self.socket)?;
+        }
+    }
+
+    fn in_time(&self, awaited: &'static str, since: Instant) -> Result<(), Error> {
+        if since.elapsed() >= self.patience {
+            return Err(Error::TimedOut(awaited, self.patience));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! From a new socket to an open channel.
+
+use warren_protocol::{
+    ConnectionOpen, ConnectionStartOk, ConnectionTuneOk, Method, OwnedTable, PROTOCOL_HEADER,
+    ShortStr, TableBuilder,
+};
+
+use crate::request::frame;
+use crate::{Answer, FRAME_MAX};
+
+/// As whom a client connects, and what it asks for.
+#[derive(Clone, Copy)]
+pub struct Login<'a> {
+    /// The user's name.
+    pub user: &'a str,
+    /// The password, sent by the mechanism PLAIN.
+    pub password: &'a str,
+    /// The virtual host.
+    pub vhost: ShortStr<'a>,
+    /// What the broker shows of the client, such as `connection_name`.
+    pub properties: &'a [(&'a str, &'a str)],
+    /// The extensions that the client understands.
+    pub capabilities: &'a [&'a str],
+    /// The highest channel number.
+    pub channel_max: u16,
+    /// Seconds between heartbeats, which the caller has to send; 0: none.
+    pub heartbeat_s: u16,
+}
+
+impl Login<'_> {
+    /// As guest to the virtual host `/`, without heartbeats.
+    pub fn guest() -> Self {
+        Self {
+            user: "guest",
+            password: "guest",
+            vhost: "/".into(),
+            properties: &[],
+            capabilities: &[
+                "publisher_confirms",
+                "basic.nack",
+                "consumer_cancel_notify",
+                "authentication_failure_close",
+            ],
+            channel_max: 1,
+            heartbeat_s: 0,
+        }
+    }
+
+    fn start_ok(&self) -> Vec<u8> {
+        let mut properties = TableBuilder::new();
+        for &(key, value) in self.properties {
+            properties.put(key, &value.into());
+        }
+        let capabilities: OwnedTable = self.capabilities.iter().map(|&key| (key, true)).collect();
+        properties.put("capabilities", &capabilities.into());
+        frame(ConnectionStartOk {
+            client_properties: properties.as_table(),
+            mechanism: "PLAIN".into(),
+            response: format!("\0{}\0{}", self.user, self.password).as_bytes(),
+            locale: "en_US".into(),
+        })
+    }
+}
+
+/// How far a handshake has come.
+///
+/// The simulator writes each step by itself: other steps or bytes change what its seeds do.
+pub struct Handshake<'a> {
+    login: Login<'a>,
+    steps: u8,
+    frame_max: u32,
+}
+
+impl<'a> Handshake<'a> {
+    /// Before the first byte.
+    pub const fn new(login: Login<'a>) -> Self {
+        Self {
+            login,
+            steps: 0,
+            frame_max: FRAME_MAX,
+        }
+    }
+
+    /// What to write next, and the answer to wait for then, if any; none once the channel is open.
+    pub fn step(&mut self) -> Option<(Vec<u8>, Option<&'static str>)> {
+        let virtual_host = self.login.vhost;
+        let open = ConnectionOpen { virtual_host };
+        let tune_ok = ConnectionTuneOk {
+            channel_max: self.login.channel_max,
+            frame_max: self.frame_max,
+            heartbeat: self.login.heartbeat_s,
+        };
+        let step = match self.steps {
+            0 => (PROTOCOL_HEADER.to_vec(), Some("connection.start")),
+            1 => (self.login.start_ok(), Some("connection.tune")),
+            2 => (frame(tune_ok), None),
+            3 => (frame(open), Some("connection.open-ok")),
+            4 => (frame(Method::ChannelOpen), Some("channel.open-ok")),
+            5.. => return None,
+        };
+        self.steps += 1;
+        Some(step)
+    }
+
+    /// Takes a step's answer, and returns the largest frame from now on: [`FRAME_MAX`], unless the
+    /// broker has offered less.
+    pub fn negotiate(&mut self, answer: Answer) -> u32 {
+        if let Answer::Tune(offered @ 1..) = answer {
+            self.frame_max = offered.min(FRAME_MAX);
+        }
+        self.frame_max
+    }
+}

@@ -1,0 +1,141 @@
+//! What clients commonly send. Flags that are not named are off; names are cut at 255 bytes.
+
+use warren_protocol::{
+    BasicAck, BasicConsume, BasicPublish, BasicQos, CLASS_BASIC, CLASS_CONNECTION, ConfirmSelect,
+    ConnectionClose, ExchangeDeclare, ExchangeDelete, Method, Properties, QueueBind, QueueDeclare,
+    QueueDelete, REPLY_SUCCESS, ShortStr, Table, method_name, write_content,
+};
+
+use crate::CHANNEL;
+
+/// A method's frame: on channel 0 if it concerns the connection, else on [`CHANNEL`].
+pub fn frame<'a>(method: impl Into<Method<'a>>) -> Vec<u8> {
+    let (method, mut bytes) = (method.into(), Vec::new());
+    match method.class_method() {
+        (CLASS_CONNECTION, _) => method.write(0, &mut bytes),
+        _ => method.write(CHANNEL, &mut bytes),
+    }
+    bytes
+}
+
+/// The name of the method that answers a request; of one that is never answered, a name that no
+/// method has.
+pub fn answer_to(request: &Method<'_>) -> &'static str {
+    // The only one whose answer does not have the next number.
+    if let Method::ExchangeUnbind(_) = request {
+        return "exchange.unbind-ok";
+    }
+    let (class, method) = request.class_method();
+    method_name(class, method + 1).unwrap_or("answer")
+}
+
+/// The frames of a persistent message, its body cut to `frame_max`. Empty headers are left out.
+pub fn publish(
+    exchange: &str,
+    key: &str,
+    mandatory: bool,
+    headers: Table<'_>,
+    body: &[u8],
+    frame_max: u32,
+) -> Vec<u8> {
+    let mut out = frame(BasicPublish {
+        exchange: ShortStr::truncated(exchange),
+        routing_key: ShortStr::truncated(key),
+        mandatory,
+        immediate: false,
+    });
+    let mut properties = Vec::new();
+    Properties {
+        delivery_mode: Some(2),
+        headers: (!headers.is_empty()).then_some(headers),
+        ..Properties::default()
+    }
+    .encode(&mut properties);
+    write_content(&mut out, CHANNEL, frame_max, CLASS_BASIC, &properties, body);
+    out
+}
+
+/// Declares an exchange of a type.
+pub fn declare_exchange<'a>(name: &'a str, kind: &'a str, durable: bool) -> ExchangeDeclare<'a> {
+    ExchangeDeclare {
+        exchange: ShortStr::truncated(name),
+        kind: ShortStr::truncated(kind),
+        durable,
+        ..ExchangeDeclare::default()
+    }
+}
+
+/// Deletes an exchange.
+pub fn delete_exchange(name: &str) -> ExchangeDelete<'_> {
+    ExchangeDelete {
+        exchange: ShortStr::truncated(name),
+        ..ExchangeDelete::default()
+    }
+}
+
+/// Declares a queue.
+pub fn declare_queue(name: &str, durable: bool) -> QueueDeclare<'_> {
+    QueueDeclare {
+        queue: ShortStr::truncated(name),
+        durable,
+        ..QueueDeclare::default()
+    }
+}
+
+/// Deletes a queue.
+pub fn delete_queue(name: &str) -> QueueDelete<'_> {
+    QueueDelete {
+        queue: ShortStr::truncated(name),
+        ..QueueDelete::default()
+    }
+}
+
+/// Binds a queue to an exchange.
+pub fn bind<'a>(queue: &'a str, exchange: &'a str, key: &'a str) -> QueueBind<'a> {
+    QueueBind {
+        queue: ShortStr::truncated(queue),
+        exchange: ShortStr::truncated(exchange),
+        routing_key: ShortStr::truncated(key),
+        ..QueueBind::default()
+    }
+}
+
+/// Makes the channel confirm what is published on it.
+pub fn confirm() -> ConfirmSelect {
+    ConfirmSelect::default()
+}
+
+/// Bounds the unacknowledged deliveries of each consumer that is started after it; 0: no bound.
+pub fn prefetch(prefetch_count: u16) -> BasicQos {
+    BasicQos {
+        prefetch_count,
+        ..BasicQos::default()
+    }
+}
+
+/// Starts a consumer; the broker makes up a tag if it is empty.
+pub fn consume<'a>(queue: &'a str, tag: &'a str, no_ack: bool) -> BasicConsume<'a> {
+    BasicConsume {
+        queue: ShortStr::truncated(queue),
+        consumer_tag: ShortStr::truncated(tag),
+        no_ack,
+        ..BasicConsume::default()
+    }
+}
+
+/// Acknowledges a delivery and, if `multiple`, all before it.
+pub fn ack(delivery_tag: u64, multiple: bool) -> BasicAck {
+    BasicAck {
+        delivery_tag,
+        multiple,
+    }
+}
+
+/// Closes the connection in order.
+pub fn close() -> ConnectionClose<'static> {
+    ConnectionClose {
+        reply_code: REPLY_SUCCESS,
+        reply_text: "done".into(),
+        ..ConnectionClose::default()
+    }
+}

@@ -1,0 +1,111 @@
+//! The client against frames that are written beforehand.
+
+use std::io::Write as _;
+use std::net::TcpListener;
+use std::time::Duration;
+
+use warren_protocol::{
+    BasicReturn, ChannelClose, ConnectionStart, ConnectionTune, FrameKind, Method, write_deliver,
+    write_frame,
+};
+
+use crate::request::frame;
+use crate::*;
+
+/// The first event of frames that come byte by byte.
+fn first(bytes: &[u8]) -> Result<Option<Event>, End> {
+    let (mut input, mut assembler) = (Input::default(), Assembler::default());
+    let mut events = bytes.chunks(1).filter_map(|mut byte| {
+        input.fill(&mut byte).unwrap();
+        assembler.next(&mut input, 4096).transpose()
+    });
+    events.next().transpose()
+}
+
+#[test]
+fn a_delivery_is_whole_however_it_is_cut() {
+    for size in [0, 1, 10_000] {
+        let (mut out, body) = (Vec::new(), vec![7; size]);
+        write_deliver(&mut out, 1, 4096, b"c", 9, true, b"x", b"k", &[0, 0], &body);
+        let expected = Delivery {
+            consumer: "c".into(),
+            tag: 9,
+            redelivered: true,
+            exchange: "x".into(),
+            key: "k".into(),
+            body,
+        };
+        assert_eq!(first(&out), Ok(Some(Event::Delivered(expected))));
+    }
+}
+
+#[test]
+fn a_content_out_of_order_breaks_the_protocol() {
+    // A letter a frame: return, header (for one byte), body (of two), heartbeat, close.
+    for (frames, why) in [
+        ("h", "a content header out of place"),
+        ("rhh", "a content header out of place"),
+        ("b", "a body out of place"),
+        ("rb", "a body before its header"),
+        ("r.h.b", "a body of 2 bytes where 1 were announced"),
+        ("rhc", "connection.close inside a content"),
+    ] {
+        let mut out = Vec::new();
+        for letter in frames.chars() {
+            match letter {
+                'r' => out.extend(frame(BasicReturn::default())),
+                'h' => write_frame(&mut out, FrameKind::Header, 1, &1u128.to_be_bytes()[4..]),
+                'b' => write_frame(&mut out, FrameKind::Body, 1, b"ab"),
+                '.' => write_frame(&mut out, FrameKind::Heartbeat, 0, b""),
+                _ => out.extend(frame(request::close())),
+            }
+        }
+        assert_eq!(first(&out), Err(End::Broken(why.into())));
+    }
+}
+
+#[test]
+fn the_smaller_frame_size_is_agreed_on() {
+    for (offered, agreed) in [(0, FRAME_MAX), (4096, 4096), (1 << 20, FRAME_MAX)] {
+        let mut handshake = Handshake::new(Login::guest());
+        assert_eq!(handshake.negotiate(Answer::Tune(offered)), agreed);
+        let (tune_ok, _) = std::iter::from_fn(|| handshake.step()).nth(2).unwrap();
+        assert_eq!(tune_ok[13..17], agreed.to_be_bytes());
+    }
+}
+
+#[test]
+fn a_call_ends_with_its_answer_another_a_close_or_in_time() {
+    let script = [
+        frame(ConnectionStart::default()),
+        frame(ConnectionTune::default()),
+        frame(Method::ConnectionOpenOk),
+        frame(Method::ChannelOpenOk),
+        frame(request::ack(1, false)),
+        frame(Method::BasicQosOk),
+        frame(Method::QueueBindOk),
+        frame(ChannelClose {
+            reply_code: 404,
+            reply_text: "gone".into(),
+            ..ChannelClose::default()
+        }),
+    ];
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let broker = std::thread::spawn(move || {
+        let (mut socket, _) = listener.accept().unwrap();
+        socket.write_all(&script.concat()).unwrap();
+        socket
+    });
+    let mut client = Connection::open(address, Login::guest(), Duration::from_secs(2)).unwrap();
+    let _open = broker.join().unwrap();
+    client.call(request::prefetch(1)).unwrap();
+    for expected in [
+        "instead of basic.qos-ok",
+        "the broker closed the channel: 404 gone",
+        "no basic.qos-ok within 2s",
+    ] {
+        let error = client.call(request::prefetch(1)).unwrap_err().to_string();
+        assert!(error.ends_with(expected), "{error}");
+    }
+}
