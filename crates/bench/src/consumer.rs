@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result};
-use warren_protocol::{BasicAck, BasicConsume, BasicQos, Method, Table};
+use warren_client::{CHANNEL, Connection, request};
+use warren_protocol::{BasicAck, Method};
 
 use crate::body::Stamp;
 use crate::checker::Received;
-use crate::connection::{CHANNEL, Connection, short};
 use crate::deliveries::Deliveries;
 use crate::histogram::Histogram;
 use crate::meter::Meter;
@@ -59,25 +59,12 @@ impl Consumer {
         acks: Acks,
     ) -> Result<Self> {
         if acks.prefetch > 0 {
-            let qos = BasicQos {
-                prefetch_size: 0,
-                prefetch_count: acks.prefetch,
-                global: false,
-            };
-            connection.request(&Method::BasicQos(qos), "basic.qos-ok")?;
+            connection.call(request::prefetch(acks.prefetch))?;
         }
         for queue in queues_of(index, consumers, plan.queues.len()) {
             let tag = queue.to_string();
-            let consume = BasicConsume {
-                queue: short(&plan.queues[queue])?,
-                consumer_tag: short(&tag)?,
-                no_local: false,
-                no_ack: acks.prefetch == 0,
-                exclusive: false,
-                no_wait: false,
-                arguments: Table::EMPTY,
-            };
-            connection.request(&Method::BasicConsume(consume), "basic.consume-ok")?;
+            let no_ack = acks.prefetch == 0;
+            connection.call(request::consume(&plan.queues[queue], &tag, no_ack))?;
         }
         let received = Received::new(Arc::clone(plan), size);
         Ok(Self {

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
+use warren_client::Connection;
 
 use crate::cli::{DeclareOptions, Phase};
-use crate::connection::Connection;
+use crate::connection;
 use crate::load::unique;
 use crate::plan::binding;
 use crate::report::say;
@@ -107,7 +108,7 @@ impl Made {
 }
 
 fn measure(options: &DeclareOptions, made: &mut Made) -> Result<Report> {
-    let mut connection = Connection::open(
+    let mut connection = connection::open(
         options.urls.url.first().context("no --url")?,
         "warren-bench declare",
     )?;

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, anyhow};
 use crate::body::Stamp;
 use crate::checker::{Received, Sent};
 use crate::cli::LoadOptions;
-use crate::connection::Connection;
+use crate::connection;
 use crate::consumer::{Acks, Consumed, Consumer};
 use crate::histogram::Histogram;
 use crate::meter::{Meter, Sample, sum};
@@ -72,7 +72,7 @@ fn declare_and_drive(options: &LoadOptions, plan: &Arc<Plan>) -> Result<Report> 
     let mut targets = options.urls.url.iter().cycle().zip(0..);
     let mut connect = || {
         let (target, index) = targets.next().context("no --url")?;
-        Connection::open(target, &format!("warren-bench {index}"))
+        connection::open(target, &format!("warren-bench {index}"))
     };
     let mut control = connect()?;
     topology::declare(&mut control, plan, options).context("declaring")?;

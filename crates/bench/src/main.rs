@@ -31,7 +31,6 @@ mod consumer;
 mod declare;
 mod deliveries;
 mod histogram;
-mod input;
 mod load;
 mod meter;
 mod plan;

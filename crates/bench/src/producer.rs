@@ -11,12 +11,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use warren_protocol::{ConfirmSelect, FrameKind, Method, parse_frame};
+use warren_client::{Connection, TICK, is_timeout, request};
+use warren_protocol::{FrameKind, Method, parse_frame};
 
 use crate::body::Stamp;
 use crate::confirms::Confirms;
-use crate::connection::{Connection, TICK, refuse_close};
-use crate::input::is_timeout;
+use crate::connection::refuse_close;
 use crate::meter::{Meter, sum};
 use crate::ring::Ring;
 
@@ -70,8 +70,7 @@ impl Producer {
     /// If the broker refuses confirms.
     pub fn open(mut connection: Connection, ring: Ring, pace: Pace) -> Result<Self> {
         if pace.window > 0 {
-            let select = ConfirmSelect { no_wait: false };
-            connection.request(&Method::ConfirmSelect(select), "confirm.select-ok")?;
+            connection.call(request::confirm())?;
         }
         Ok(Self {
             connection,
@@ -89,7 +88,7 @@ impl Producer {
             .and_then(|()| self.await_confirms(meter));
         let error = outcome
             .err()
-            .map(|error| self.connection.close_reason().unwrap_or(error));
+            .map(|error| self.connection.close_reason().map_or(error, Into::into));
         let confirms = (self.pace.window > 0).then_some(self.confirms);
         if error.is_none() {
             // Everything written is processed before close-ok; a broker that does not answer shows in what is missing.

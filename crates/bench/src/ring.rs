@@ -5,13 +5,14 @@
 //! number n stands at n modulo the ring's length, for good.
 
 use anyhow::{Result, ensure};
+use warren_client::CHANNEL;
 use warren_protocol::{
     BasicPublish, CLASS_BASIC, FRAME_OVERHEAD, Method, OwnedTable, OwnedValue, Properties, Table,
     header_frame_len, write_content,
 };
 
 use crate::body::{FILLER, STAMP_LEN, Stamp};
-use crate::connection::{CHANNEL, short};
+use crate::connection::short;
 use crate::plan::Plan;
 
 /// Bytes that one write aims at.

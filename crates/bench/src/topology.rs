@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use warren_client::{CHANNEL, Connection, End, Error};
 use warren_protocol::{
     ExchangeDeclare, ExchangeDelete, Method, NOT_FOUND, OwnedTable, OwnedValue, QueueBind,
     QueueDeclare, QueueDelete, ShortStr, Table,
 };
 
 use crate::cli::{ExchangeType, LoadOptions};
-use crate::connection::{CHANNEL, Closed, Connection, short};
+use crate::connection::{self, short};
 use crate::plan::{Binding, Plan};
 use crate::target::Target;
 
@@ -68,7 +69,7 @@ pub fn delete(targets: &[Target], queues: &[String], exchange: &str) -> Result<(
             if_unused: false,
             no_wait: false,
         };
-        connection.request(&Method::ExchangeDelete(delete), "exchange.delete-ok")?;
+        connection.call(delete)?;
     }
     all(
         &mut connection,
@@ -85,14 +86,14 @@ pub fn delete(targets: &[Target], queues: &[String], exchange: &str) -> Result<(
             Ok(())
         },
     )?;
-    connection.close()
+    Ok(connection.close()?)
 }
 
 /// A connection to the first broker that takes one.
 fn open_any(targets: &[Target], name: &str) -> Result<Connection> {
     let mut outcome = Err(anyhow::anyhow!("no broker named"));
     for target in targets {
-        outcome = Connection::open(target, name);
+        outcome = connection::open(target, name);
         if outcome.is_ok() {
             break;
         }
@@ -105,21 +106,17 @@ fn open_any(targets: &[Target], name: &str) -> Result<Connection> {
 /// # Errors
 /// That, and if the broker cannot be asked.
 pub fn require_free(target: &Target, exchange: &str) -> Result<()> {
-    let mut connection = Connection::open(target, "warren-bench check")?;
+    let mut connection = connection::open(target, "warren-bench check")?;
     let declare = ExchangeDeclare {
         passive: true,
         ..exchange_declare(exchange, ExchangeType::Direct, false)?
     };
-    match connection.request(&Method::ExchangeDeclare(declare), "exchange.declare-ok") {
+    match connection.call(declare) {
         Ok(()) => bail!("the exchange {exchange} exists already; name another one, or none"),
-        Err(error)
-            if error
-                .downcast_ref::<Closed>()
-                .is_some_and(|closed| closed.code == NOT_FOUND) =>
-        {
-            connection.close()
+        Err(Error::Ended(End::Closed(closed))) if closed.code == NOT_FOUND => {
+            Ok(connection.close()?)
         }
-        Err(error) => Err(error),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -134,7 +131,7 @@ pub fn declare_exchange(
     durable: bool,
 ) -> Result<()> {
     let declare = exchange_declare(name, kind, durable)?;
-    connection.request(&Method::ExchangeDeclare(declare), "exchange.declare-ok")
+    Ok(connection.call(declare)?)
 }
 
 fn exchange_declare(name: &str, kind: ExchangeType, durable: bool) -> Result<ExchangeDeclare<'_>> {
