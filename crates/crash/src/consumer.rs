@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use warren_protocol::{BasicAck, BasicNack};
+use warren_client::{Answer, Event, request};
+use warren_protocol::BasicNack;
 
 use crate::body::{BodyError, Stamp};
 use crate::history::{
     Closed, ConsumerLog, Delivery, End, Fate, Link, Micros, Stranger, StrangerKind,
 };
 use crate::shared::{Phase, Shared, add, take};
-use crate::wire::{Event, Gone, Wire};
+use crate::wire::{Gone, Wire};
 
 /// Unacknowledged deliveries of each queue.
 const PREFETCH: u16 = 64;
@@ -98,9 +99,10 @@ impl<'a> Consumer<'a> {
 
     fn connect(&self) -> Result<Wire, Gone> {
         let mut wire = Wire::open(self.address, &format!("crash consumer {}", self.number))?;
-        wire.prefetch(PREFETCH)?;
+        wire.call(request::prefetch(PREFETCH))?;
+        // The answers come among the events, as deliveries may before them.
         for (number, queue) in self.shared.queues.iter().enumerate() {
-            wire.consume(queue, &number.to_string());
+            wire.send(request::consume(queue, &number.to_string(), false));
         }
         Ok(wire)
     }
@@ -121,23 +123,23 @@ impl<'a> Consumer<'a> {
 
     fn take(&mut self, event: Event) -> Result<(), Gone> {
         match event {
-            Event::Delivered {
-                consumer,
-                tag,
-                redelivered,
-                body,
-            } => self.delivered(&consumer, tag, redelivered, &body),
-            Event::Cancelled { consumer } => {
+            Event::Delivered(got) => {
+                self.delivered(&got.consumer, got.tag, got.redelivered, &got.body)
+            }
+            Event::Cancelled(consumer) => {
                 let queue = self.queue(&consumer)?;
                 Err(Gone::Lost(format!(
                     "the broker cancelled the consumer of {}",
                     self.shared.queues[usize::from(queue)]
                 )))
             }
-            Event::Other(_) => Ok(()),
-            Event::Outcome { .. } | Event::Returned { .. } | Event::Declared { .. } => {
+            Event::Outcome { .. }
+            | Event::Returned(_)
+            | Event::Got(_)
+            | Event::Answer(Answer::Declared { .. }) => {
                 Err(Gone::Broken(format!("a consumer got {event:?}")))
             }
+            Event::Answer(_) | Event::Blocked(_) => Ok(()),
         }
     }
 
@@ -232,10 +234,7 @@ impl<'a> Consumer<'a> {
                     requeue: true,
                 });
             } else {
-                wire.send(BasicAck {
-                    delivery_tag,
-                    multiple: false,
-                });
+                wire.send(request::ack(delivery_tag, false));
                 add(&self.shared.acked, 1);
             }
             if let Some(place) = place {

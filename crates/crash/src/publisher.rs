@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use warren_client::{Answer, Event, request};
 
 use crate::body::{SMALLEST, Stamp};
 use crate::history::{Closed, End, Link, Outcome, Published, PublisherLog};
 use crate::shared::{Phase, Shared, add, take};
-use crate::wire::{Event, Gone, Wire};
+use crate::wire::{Gone, Wire};
 
 /// Publishes without an answer.
 const WINDOW: usize = 256;
@@ -98,7 +99,7 @@ impl<'a> Publisher<'a> {
 
     fn connect(&self) -> Result<Wire, Gone> {
         let mut wire = Wire::open(self.address, &format!("crash publisher {}", self.number))?;
-        wire.confirm()?;
+        wire.call(request::confirm())?;
         Ok(wire)
     }
 
@@ -170,11 +171,14 @@ impl<'a> Publisher<'a> {
                 multiple,
                 refused,
             } => self.outcome(tag, multiple, refused, channel),
-            Event::Returned { body } => self.returned(&body, channel),
-            Event::Delivered { .. } | Event::Cancelled { .. } | Event::Declared { .. } => {
+            Event::Returned(body) => self.returned(&body, channel),
+            Event::Delivered(_)
+            | Event::Cancelled(_)
+            | Event::Got(_)
+            | Event::Answer(Answer::Declared { .. }) => {
                 Err(Gone::Broken(format!("a publisher got {event:?}")))
             }
-            Event::Other(_) => Ok(()),
+            Event::Answer(_) | Event::Blocked(_) => Ok(()),
         }
     }
 
