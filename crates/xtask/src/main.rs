@@ -4,7 +4,6 @@
 //! check in order, `package` builds packages, `simulate` hands over to the simulator. Programs that
 //! the machine lacks are installed, or named with the one command that installs them.
 
-mod amqp;
 mod checks;
 mod cluster;
 mod dist;

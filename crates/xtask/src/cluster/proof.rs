@@ -6,13 +6,14 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
-use warren_protocol::{ExchangeDeclare, ExchangeDelete, QueueBind, QueueDeclare, QueueDelete};
+use warren_client::{Answer, Connection, Event, Login, request};
+use warren_protocol::Table;
 
 use super::health;
 use super::nodes::Node;
-use crate::amqp::{Connection, short};
 
 const KEY: &str = "proof";
+const ANSWER_DEADLINE: Duration = Duration::from_secs(15);
 const DIGEST_DEADLINE: Duration = Duration::from_secs(15);
 
 /// Proves it, printing each step with its time.
@@ -33,13 +34,15 @@ fn prove(declarer: &Node, publisher: &Node, consumer: &Node, all: &[&Node]) -> R
         .unwrap_or_default()
         .as_nanos();
     let name = format!("xtask.proof.{}.{unique}", std::process::id());
-    let mut declaring = Connection::open(declarer.amqp)?;
+    let mut declaring = connect(declarer).with_context(|| through("connect", declarer))?;
     let carried = carry(&mut declaring, &name, declarer, publisher, consumer);
     // After a failure the channel may be gone, and the failure says more than what follows from it.
     let removed = remove(&mut declaring, &name);
     carried?;
     removed.context("the proof's exchange and queue cannot be removed")?;
-    declaring.close()?;
+    declaring
+        .close()
+        .with_context(|| through("close", declarer))?;
     digests(all)
 }
 
@@ -55,49 +58,19 @@ fn carry(
         println!("  {text} in {:.1} ms", begin.elapsed().as_secs_f64() * 1e3);
         begin = Instant::now();
     };
-    declaring.call(
-        ExchangeDeclare {
-            exchange: short(name),
-            kind: short("direct"),
-            durable: true,
-            ..ExchangeDeclare::default()
-        },
-        "exchange.declare-ok",
-    )?;
-    declaring.call(
-        QueueDeclare {
-            queue: short(name),
-            durable: true,
-            ..QueueDeclare::default()
-        },
-        "queue.declare-ok",
-    )?;
-    declaring.call(
-        QueueBind {
-            queue: short(name),
-            exchange: short(name),
-            routing_key: short(KEY),
-            ..QueueBind::default()
-        },
-        "queue.bind-ok",
-    )?;
+    declare(declaring, name).with_context(|| through("declare", declarer))?;
     step(format!(
         "declared an exchange, a queue and a binding through {}",
         declarer.name
     ));
 
-    let mut publishing = Connection::open(publisher.amqp)?;
-    publishing.confirm()?;
-    publishing.publish(name, KEY, name.as_bytes())?;
-    publishing.close()?;
+    publish(publisher, name).with_context(|| through("publish", publisher))?;
     step(format!(
         "published through {}, and had it confirmed",
         publisher.name
     ));
 
-    let mut consuming = Connection::open(consumer.amqp)?;
-    let body = consuming.receive(name)?;
-    consuming.close()?;
+    let body = receive(consumer, name).with_context(|| through("consume", consumer))?;
     if body != name.as_bytes() {
         bail!(
             "{} delivered another message than the one published: {}",
@@ -109,21 +82,58 @@ fn carry(
     Ok(())
 }
 
+fn through(verb: &str, node: &Node) -> String {
+    format!("cannot {verb} through {} at {}", node.name, node.amqp)
+}
+
+fn connect(node: &Node) -> Result<Connection, warren_client::Error> {
+    Connection::open(node.amqp, Login::guest(), ANSWER_DEADLINE)
+}
+
+fn declare(declaring: &mut Connection, name: &str) -> Result<()> {
+    declaring.call(request::declare_exchange(name, "direct", true))?;
+    declaring.call(request::declare_queue(name, true))?;
+    Ok(declaring.call(request::bind(name, name, KEY))?)
+}
+
+/// Publishes the name as a message that must be routed, and waits until it is confirmed.
+fn publish(node: &Node, name: &str) -> Result<()> {
+    let mut connection = connect(node)?;
+    connection.call(request::confirm())?;
+    let frame_max = connection.frame_max;
+    let frames = request::publish(name, KEY, true, Table::EMPTY, name.as_bytes(), frame_max);
+    connection.send(&frames)?;
+    let event = connection.event("basic.ack")?;
+    if let Event::Returned(_) = event {
+        bail!("it found no queue for the message: its routing table lacks the binding");
+    }
+    if !matches!(event, Event::Outcome { refused: false, .. }) {
+        bail!("it answered the publish with {event:?}");
+    }
+    Ok(connection.close()?)
+}
+
+/// Consumes until one message has come, and acknowledges it.
+fn receive(node: &Node, queue: &str) -> Result<Vec<u8>> {
+    let mut connection = connect(node)?;
+    connection.call(request::consume(queue, "", false))?;
+    let event = connection.event("basic.deliver")?;
+    let Event::Delivered(delivery) = event else {
+        bail!("it sent {event:?} instead of basic.deliver")
+    };
+    connection.send(&request::frame(request::ack(delivery.tag, false)))?;
+    // Not `close`, which would pass over a second delivery of the one message.
+    connection.send(&request::frame(request::close()))?;
+    let event = connection.event("connection.close-ok")?;
+    if event != Event::Answer(Answer::Other("connection.close-ok")) {
+        bail!("it sent {event:?} instead of connection.close-ok");
+    }
+    Ok(delivery.body)
+}
+
 fn remove(declaring: &mut Connection, name: &str) -> Result<()> {
-    declaring.call(
-        QueueDelete {
-            queue: short(name),
-            ..QueueDelete::default()
-        },
-        "queue.delete-ok",
-    )?;
-    declaring.call(
-        ExchangeDelete {
-            exchange: short(name),
-            ..ExchangeDelete::default()
-        },
-        "exchange.delete-ok",
-    )
+    declaring.call(request::delete_queue(name))?;
+    Ok(declaring.call(request::delete_exchange(name))?)
 }
 
 /// One node's routing table: the log index it stands for, and its digest.
