@@ -1,159 +1,38 @@
 //! What comes from the server: frames, put together to answers and events.
 
-use super::{CHANNEL, Client, Event, Failure, Incoming, Outcome};
+use super::{Client, Event, Failure, Outcome};
 use crate::message::MessageId;
 use crate::options::node_name;
 use std::fmt;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout_at};
-use warren_protocol::{
-    FRAME_OVERHEAD, FrameKind, Method, ShortStr, parse_content_header, parse_frame, write_heartbeat,
-};
-
-/// Content that is not complete yet.
-pub(super) struct Partial {
-    head: Head,
-    size: Option<usize>,
-    body: Vec<u8>,
-}
-
-impl Partial {
-    fn of(head: Head) -> Self {
-        Self {
-            head,
-            size: None,
-            body: Vec::new(),
-        }
-    }
-}
-
-enum Head {
-    Deliver {
-        tag: u64,
-        redelivered: bool,
-        exchange: String,
-        key: String,
-        /// It answers a get.
-        got: bool,
-    },
-    Return,
-}
+use warren_client::{Answer, Closed, End, Event as Said, Scope};
+use warren_protocol::{Method, parse_frame, write_heartbeat};
 
 impl Client {
     /// Reads one frame. A method that answers something is returned; of others, what they say is put into `events`.
-    pub(super) async fn next_method(&mut self, until: Instant) -> Outcome<Option<Vec<u8>>> {
-        let (kind, payload) = self.next_frame(until).await?;
-        match kind {
-            FrameKind::Heartbeat => Ok(None),
-            FrameKind::Method => self.method(payload, until).await,
-            FrameKind::Header | FrameKind::Body => {
-                self.content(kind, &payload)?;
-                Ok(None)
-            }
-        }
-    }
-
-    async fn method(&mut self, payload: Vec<u8>, until: Instant) -> Outcome<Option<Vec<u8>>> {
-        let method = Method::decode(&payload).map_err(|error| self.garbled(error))?;
-        let text = |text: &ShortStr<'_>| text.to_string_lossy().into_owned();
-        #[expect(
-            clippy::wildcard_enum_match_arm,
-            reason = "all that is not spontaneous is an answer"
-        )]
-        match &method {
-            Method::BasicDeliver(m) => {
-                let head = Head::Deliver {
-                    tag: m.delivery_tag,
-                    redelivered: m.redelivered,
-                    exchange: text(&m.exchange),
-                    key: text(&m.routing_key),
-                    got: false,
-                };
-                self.partial = Some(Partial::of(head));
-            }
-            Method::BasicGetOk(m) => {
-                let head = Head::Deliver {
-                    tag: m.delivery_tag,
-                    redelivered: m.redelivered,
-                    exchange: text(&m.exchange),
-                    key: text(&m.routing_key),
-                    got: true,
-                };
-                self.partial = Some(Partial::of(head));
-            }
-            Method::BasicReturn(_) => self.partial = Some(Partial::of(Head::Return)),
-            Method::BasicAck(m) => self.confirmed(m.delivery_tag, m.multiple, true),
-            Method::BasicNack(m) => self.confirmed(m.delivery_tag, m.multiple, false),
-            Method::BasicCancel(_) => self.events.push_back(Event::Cancelled),
-            Method::ConnectionBlocked(_) | Method::ConnectionUnblocked => {}
-            Method::ConnectionClose(m) => {
-                let failure = Failure::ConnectionClosed(m.reply_code, text(&m.reply_text));
-                self.send(0, Method::ConnectionCloseOk, until).await?;
-                return Err(failure);
-            }
-            Method::ChannelClose(m) => {
-                let failure = Failure::ChannelClosed(m.reply_code, text(&m.reply_text));
-                self.send(CHANNEL, Method::ChannelCloseOk, until).await?;
-                return Err(failure);
-            }
-            _ => return Ok(Some(payload)),
+    pub(super) async fn next_method(&mut self, until: Instant) -> Outcome<Option<Answer>> {
+        match self.next_frame(until).await? {
+            Some(Said::Answer(answer)) => return Ok(Some(answer)),
+            Some(Said::Delivered(incoming)) => self.events.push_back(Event::Delivered(incoming)),
+            Some(Said::Got(incoming)) => self.got = Some(incoming),
+            Some(Said::Returned(body)) => self.returned(&body)?,
+            Some(Said::Outcome {
+                tag,
+                multiple,
+                refused,
+            }) => self.confirmed(tag, multiple, !refused),
+            Some(Said::Cancelled(_)) => self.events.push_back(Event::Cancelled),
+            Some(Said::Blocked(_)) | None => {}
         }
         Ok(None)
     }
 
-    fn content(&mut self, kind: FrameKind, payload: &[u8]) -> Outcome<()> {
-        let Some(partial) = &mut self.partial else {
-            return Err(self.garbled("content without a method"));
-        };
-        if kind == FrameKind::Body {
-            partial.body.extend_from_slice(payload);
-        } else {
-            match parse_content_header(payload) {
-                Ok(header) => {
-                    partial.size = Some(usize::try_from(header.body_size).unwrap_or(usize::MAX))
-                }
-                Err(error) => return Err(self.garbled(error)),
-            }
-        }
-        if partial.size != Some(partial.body.len()) {
-            return Ok(());
-        }
-        let Some(Partial { head, body, .. }) = self.partial.take() else {
-            return Ok(());
-        };
-        let event = match head {
-            Head::Deliver {
-                tag,
-                redelivered,
-                exchange,
-                key,
-                got,
-            } => {
-                let incoming = Incoming {
-                    tag,
-                    redelivered,
-                    exchange,
-                    key,
-                    body,
-                };
-                if got {
-                    self.got = Some(incoming);
-                    return Ok(());
-                }
-                Event::Delivered(incoming)
-            }
-            Head::Return => {
-                match MessageId::read(&body).filter(|id| id.publisher == self.publisher) {
-                    Some(id) => Event::Returned(id),
-                    None => {
-                        return Err(
-                            self.garbled("a message was returned that was not published here")
-                        );
-                    }
-                }
-            }
-        };
-        self.events.push_back(event);
+    fn returned(&mut self, body: &[u8]) -> Outcome<()> {
+        let id = MessageId::read(body)
+            .filter(|id| id.publisher == self.publisher)
+            .ok_or_else(|| self.garbled("a message was returned that was not published here"))?;
+        self.events.push_back(Event::Returned(id));
         Ok(())
     }
 
@@ -187,14 +66,19 @@ impl Client {
         Failure::Lost(what)
     }
 
-    pub(super) async fn next_frame(&mut self, until: Instant) -> Outcome<(FrameKind, Vec<u8>)> {
+    /// Reads one frame, and returns what it completes.
+    async fn next_frame(&mut self, until: Instant) -> Outcome<Option<Said>> {
         loop {
             match parse_frame(&self.incoming, 0) {
                 Err(error) => return Err(self.garbled(error)),
                 Ok(Some(frame)) => {
-                    let (kind, payload) = (frame.kind, frame.payload.to_vec());
-                    let _ = self.incoming.split_to(payload.len() + FRAME_OVERHEAD);
-                    return Ok((kind, payload));
+                    let (taken, length) = (self.assembler.take(frame), frame.wire_len());
+                    let _ = self.incoming.split_to(length);
+                    return match taken {
+                        Ok(said) => Ok(said),
+                        Err(End::Broken(what)) => Err(self.garbled(what)),
+                        Err(End::Closed(closed)) => Err(self.closed(closed, until).await),
+                    };
                 }
                 Ok(None) => {}
             }
@@ -216,5 +100,17 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// Answers the server's close. If that fails too, it is the failure that counts.
+    async fn closed(&mut self, Closed { scope, code, text }: Closed, until: Instant) -> Failure {
+        let (ok, failure) = match scope {
+            Scope::Connection => (
+                Method::ConnectionCloseOk,
+                Failure::ConnectionClosed(code, text),
+            ),
+            Scope::Channel => (Method::ChannelCloseOk, Failure::ChannelClosed(code, text)),
+        };
+        self.send(ok, until).await.err().unwrap_or(failure)
     }
 }

@@ -14,7 +14,6 @@ use crate::message::MessageId;
 use crate::options::node_name;
 use crate::oracle::Oracle;
 use bytes::BytesMut;
-use incoming::Partial;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
@@ -23,12 +22,10 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 use turmoil::net::TcpStream;
-use warren_protocol::{
-    BasicPublish, CLASS_BASIC, ConfirmSelect, ConnectionClose, ConnectionOpen, ConnectionStartOk,
-    ConnectionTuneOk, ExchangeDeclare, ExchangeDelete, Method, OwnedTable, OwnedValue,
-    PROTOCOL_HEADER, Properties, QueueBind, QueueDeclare, QueueUnbind, ShortStr, Table,
-    write_content,
-};
+use warren_client::{Answer, Assembler, FRAME_MAX, Handshake, Login, request};
+use warren_protocol::{Method, OwnedTable, QueueDeclare, QueueUnbind, ShortStr, Table};
+
+pub use warren_client::Delivery as Incoming;
 
 /// Longest that a node may take for anything: a deletion waits up to 10 s for the queue's owner and up to 10 s for the cluster.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -36,8 +33,6 @@ const DEADLINE: Duration = Duration::from_secs(30);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(8);
 /// After so long without a disturbance, no operation that began before is excused any more.
 const CALM: Duration = Duration::from_secs(22);
-const CHANNEL: u16 = 1;
-const FRAME_MAX: u32 = 131_072;
 
 /// Why an operation failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -87,21 +82,6 @@ pub enum Event {
     Cancelled,
 }
 
-/// A delivered message.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Incoming {
-    /// The delivery's number.
-    pub tag: u64,
-    /// It may have been delivered before.
-    pub redelivered: bool,
-    /// Its exchange.
-    pub exchange: String,
-    /// Its routing key.
-    pub key: String,
-    /// Its body.
-    pub body: Vec<u8>,
-}
-
 /// A client with an open channel.
 pub struct Client {
     oracle: Oracle,
@@ -111,8 +91,7 @@ pub struct Client {
     stream: TcpStream,
     incoming: BytesMut,
     events: VecDeque<Event>,
-    /// Content that is not complete yet.
-    partial: Option<Partial>,
+    assembler: Assembler,
     /// What a get was answered with.
     got: Option<Incoming>,
     heartbeat: Duration,
@@ -196,7 +175,7 @@ impl Client {
             stream,
             incoming: BytesMut::new(),
             events: VecDeque::new(),
-            partial: None,
+            assembler: Assembler::default(),
             got: None,
             heartbeat: Duration::from_secs(heartbeat_s.into()),
             last_write: Instant::now(),
@@ -211,45 +190,21 @@ impl Client {
         }
     }
 
-    async fn open(&mut self, heartbeat: u16, until: Instant) -> Outcome<()> {
-        self.write(&PROTOCOL_HEADER, until).await?;
-        self.wait_for("connection.start", until).await?;
-        let response = b"\0guest\0guest";
-        let properties = capabilities();
-        let client_properties = Table::parse(&properties).unwrap_or_default();
-        self.send(
-            0,
-            ConnectionStartOk {
-                client_properties,
-                mechanism: short("PLAIN"),
-                response,
-                locale: short("en_US"),
-            },
-            until,
-        )
-        .await?;
-        self.wait_for("connection.tune", until).await?;
-        self.send(
-            0,
-            ConnectionTuneOk {
-                channel_max: 10,
-                frame_max: FRAME_MAX,
-                heartbeat,
-            },
-            until,
-        )
-        .await?;
-        self.send(
-            0,
-            ConnectionOpen {
-                virtual_host: short("/"),
-            },
-            until,
-        )
-        .await?;
-        self.wait_for("connection.open-ok", until).await?;
-        self.send(CHANNEL, Method::ChannelOpen, until).await?;
-        self.wait_for("channel.open-ok", until).await.map(drop)
+    async fn open(&mut self, heartbeat_s: u16, until: Instant) -> Outcome<()> {
+        let mut handshake = Handshake::new(Login {
+            capabilities: &["consumer_cancel_notify"],
+            channel_max: 10,
+            heartbeat_s,
+            ..Login::guest()
+        });
+        // Nothing is negotiated: a node must take frames of `FRAME_MAX`.
+        while let Some((bytes, answer)) = handshake.step() {
+            self.write(&bytes, until).await?;
+            if let Some(answer) = answer {
+                self.wait_for(answer, until).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The node that it is connected to.
@@ -266,25 +221,13 @@ impl Client {
 
     /// Declares an exchange.
     pub async fn declare_exchange(&mut self, name: &str, kind: &str, durable: bool) -> Outcome<()> {
-        let declare = ExchangeDeclare {
-            exchange: short(name),
-            kind: short(kind),
-            durable,
-            ..ExchangeDeclare::default()
-        };
-        self.call(declare, "exchange.declare-ok").await
+        self.call(request::declare_exchange(name, kind, durable))
+            .await
     }
 
     /// Deletes an exchange.
     pub async fn delete_exchange(&mut self, name: &str) -> Outcome<()> {
-        self.call(
-            ExchangeDelete {
-                exchange: short(name),
-                ..ExchangeDelete::default()
-            },
-            "exchange.delete-ok",
-        )
-        .await
+        self.call(request::delete_exchange(name)).await
     }
 
     /// Declares a queue.
@@ -295,12 +238,10 @@ impl Client {
         exclusive: bool,
     ) -> Outcome<()> {
         let declare = QueueDeclare {
-            queue: short(name),
-            durable,
             exclusive,
-            ..QueueDeclare::default()
+            ..request::declare_queue(name, durable)
         };
-        self.call(declare, "queue.declare-ok").await
+        self.call(declare).await
     }
 
     /// Deletes a queue.
@@ -311,16 +252,7 @@ impl Client {
     /// Binds a queue.
     pub async fn bind(&mut self, queue: &str, exchange: &str, key: &str) -> Outcome<()> {
         self.oracle.state().messages.bound(queue, exchange, key);
-        self.call(
-            QueueBind {
-                queue: short(queue),
-                exchange: short(exchange),
-                routing_key: short(key),
-                ..QueueBind::default()
-            },
-            "queue.bind-ok",
-        )
-        .await
+        self.call(request::bind(queue, exchange, key)).await
     }
 
     /// Unbinds a queue.
@@ -331,13 +263,12 @@ impl Client {
             routing_key: short(key),
             ..QueueUnbind::default()
         };
-        self.call(unbind, "queue.unbind-ok").await
+        self.call(unbind).await
     }
 
     /// Asks for confirms on this channel.
     pub async fn confirm(&mut self) -> Outcome<()> {
-        self.call(ConfirmSelect::default(), "confirm.select-ok")
-            .await?;
+        self.call(request::confirm()).await?;
         self.confirming = true;
         Ok(())
     }
@@ -383,31 +314,9 @@ impl Client {
             self.tags += 1;
             self.unconfirmed.insert(self.tags, id);
         }
-        let mut properties = Vec::new();
-        Properties {
-            delivery_mode: Some(2),
-            headers: Table::parse(&headers.to_bytes())
-                .ok()
-                .filter(|h| !h.is_empty()),
-            ..Properties::default()
-        }
-        .encode(&mut properties);
-        let mut bytes = Vec::new();
-        Method::from(BasicPublish {
-            exchange: short(exchange),
-            routing_key: short(key),
-            mandatory,
-            immediate: false,
-        })
-        .write(CHANNEL, &mut bytes);
-        write_content(
-            &mut bytes,
-            CHANNEL,
-            FRAME_MAX,
-            CLASS_BASIC,
-            &properties,
-            &id.body(),
-        );
+        let headers = headers.to_bytes();
+        let headers = Table::parse(&headers).unwrap_or_default();
+        let bytes = request::publish(exchange, key, mandatory, headers, &id.body(), FRAME_MAX);
         let since = self.oracle.now();
         let written = self.write(&bytes, Instant::now() + DEADLINE).await;
         self.checked("publish", since, written)?;
@@ -467,7 +376,7 @@ impl Client {
                         break Ok(Some(event));
                     }
                 }
-                Ok(Some(payload)) => self.surprised(&payload, "nothing"),
+                Ok(Some(answer)) => self.surprised(answer, "nothing"),
             }
         };
         let got = self.checked("wait", since, got);
@@ -478,17 +387,11 @@ impl Client {
     pub async fn close(mut self) -> Outcome<()> {
         let since = self.oracle.now();
         let until = Instant::now() + DEADLINE;
-        let close = ConnectionClose {
-            reply_code: 200,
-            reply_text: short("done"),
-            class_id: 0,
-            method_id: 0,
-        };
-        let sent = self.send(0, close, until).await;
+        let sent = self.send(request::close(), until).await;
         let closed = match sent {
             Ok(()) => loop {
                 match self.next_method(until).await {
-                    Ok(Some(payload)) if name(&payload) == "connection.close-ok" => break Ok(()),
+                    Ok(Some(Answer::Other("connection.close-ok"))) => break Ok(()),
                     // Whatever was under way, the end of the channel included.
                     Ok(_) | Err(Failure::ChannelClosed(..)) => {}
                     Err(failure) => break Err(failure),
@@ -500,21 +403,14 @@ impl Client {
     }
 
     /// Sends a method and waits for its answer.
-    async fn call<'m>(
-        &mut self,
-        method: impl Into<Method<'m>>,
-        expected: &'static str,
-    ) -> Outcome<()> {
-        self.ask(method, expected).await.map(drop)
+    async fn call<'m>(&mut self, method: impl Into<Method<'m>>) -> Outcome<()> {
+        self.ask(method).await.map(drop)
     }
 
     /// The same, for who wants to know what the answer says.
-    async fn ask<'m>(
-        &mut self,
-        method: impl Into<Method<'m>>,
-        expected: &'static str,
-    ) -> Outcome<Vec<u8>> {
+    async fn ask<'m>(&mut self, method: impl Into<Method<'m>>) -> Outcome<Answer> {
         let method = method.into();
+        let expected = request::answer_to(&method);
         let since = self.oracle.now();
         self.oracle.count_operation();
         self.oracle.trace(
@@ -522,7 +418,7 @@ impl Client {
             format_args!("asks {}: {method:?}", node_name(self.node)),
         );
         let until = Instant::now() + DEADLINE;
-        let answered = match self.send(CHANNEL, method, until).await {
+        let answered = match self.send(method, until).await {
             Ok(()) => self.wait_for(expected, until).await,
             Err(failure) => Err(failure),
         };
@@ -539,7 +435,7 @@ impl Client {
     /// Sends a method that is not answered.
     async fn tell<'m>(&mut self, method: impl Into<Method<'m>>, what: &'static str) -> Outcome<()> {
         let since = self.oracle.now();
-        let sent = self.send(CHANNEL, method, Instant::now() + DEADLINE).await;
+        let sent = self.send(method, Instant::now() + DEADLINE).await;
         self.checked(what, since, sent)
     }
 
@@ -548,14 +444,14 @@ impl Client {
         if let Err(Failure::ChannelClosed(..)) = &result {
             let (since, until) = (self.oracle.now(), Instant::now() + DEADLINE);
             self.events.clear();
-            (self.partial, self.got) = (None, None);
+            (self.assembler, self.got) = (Assembler::default(), None);
             self.unconfirmed.clear();
             self.held.clear();
             (self.confirming, self.published, self.tags) = (false, 0, 0);
             self.ended();
             self.publisher = self.oracle.new_publisher();
             self.oracle.state().holds.opened(self.publisher, self.node);
-            let opened = match self.send(CHANNEL, Method::ChannelOpen, until).await {
+            let opened = match self.send(Method::ChannelOpen, until).await {
                 Ok(()) => self.wait_for("channel.open-ok", until).await.map(drop),
                 Err(failure) => Err(failure),
             };
@@ -564,15 +460,8 @@ impl Client {
         result
     }
 
-    async fn send<'m>(
-        &mut self,
-        channel: u16,
-        method: impl Into<Method<'m>>,
-        until: Instant,
-    ) -> Outcome<()> {
-        let mut bytes = Vec::new();
-        method.into().write(channel, &mut bytes);
-        self.write(&bytes, until).await
+    async fn send<'m>(&mut self, method: impl Into<Method<'m>>, until: Instant) -> Outcome<()> {
+        self.write(&request::frame(method), until).await
     }
 
     async fn write(&mut self, bytes: &[u8], until: Instant) -> Outcome<()> {
@@ -592,22 +481,22 @@ impl Client {
     }
 
     /// Reads until a method of this name has come.
-    async fn wait_for(&mut self, expected: &'static str, until: Instant) -> Outcome<Vec<u8>> {
+    async fn wait_for(&mut self, expected: &'static str, until: Instant) -> Outcome<Answer> {
         loop {
-            if let Some(payload) = self.next_method(until).await? {
-                if name(&payload) == expected {
-                    return Ok(payload);
+            if let Some(answer) = self.next_method(until).await? {
+                if answer.name() == expected {
+                    return Ok(answer);
                 }
-                self.surprised(&payload, expected);
+                self.surprised(answer, expected);
             }
         }
     }
 
-    fn surprised(&self, payload: &[u8], expected: &str) {
+    fn surprised(&self, answer: Answer, expected: &str) {
         let what = format!(
             "{} got {} from {} instead of {expected}",
             self.host,
-            name(payload),
+            answer.name(),
             node_name(self.node)
         );
         self.oracle.violated("no-internal-error", what);
@@ -640,19 +529,6 @@ impl Drop for Client {
     fn drop(&mut self) {
         self.ended();
     }
-}
-
-/// This client wants to know when its consumers are ended.
-fn capabilities() -> Vec<u8> {
-    let mut capabilities = OwnedTable::default();
-    capabilities.put("consumer_cancel_notify", OwnedValue::Bool(true));
-    let mut properties = OwnedTable::default();
-    properties.put("capabilities", OwnedValue::Table(capabilities));
-    properties.to_bytes()
-}
-
-fn name(payload: &[u8]) -> &'static str {
-    Method::decode(payload).map_or("an unknown method", |method| method.name())
 }
 
 /// Whether a failure is excused by what has happened to the cluster.

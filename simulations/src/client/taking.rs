@@ -10,9 +10,8 @@ use crate::options::node_name;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_protocol::{
-    BasicAck, BasicCancel, BasicConsume, BasicGet, BasicQos, BasicReject, Method,
-};
+use warren_client::{Answer, request};
+use warren_protocol::{BasicCancel, BasicGet, BasicReject};
 
 /// A node knows so soon that a connection is over.
 const HEARD: Duration = Duration::from_secs(1);
@@ -30,39 +29,18 @@ impl Client {
     /// The same under a tag, for a client with more than one consumer.
     pub async fn consume_as(&mut self, tag: &str, queue: &str, prefetch_count: u16) -> Outcome<()> {
         self.prefetch(prefetch_count).await?;
-        self.call(
-            BasicConsume {
-                queue: short(queue),
-                consumer_tag: short(tag),
-                ..BasicConsume::default()
-            },
-            "basic.consume-ok",
-        )
-        .await
+        self.call(request::consume(queue, tag, false)).await
     }
 
     /// Sets how many messages its next consumer may have unacknowledged. That this is answered shows that the connection lives.
     pub async fn prefetch(&mut self, prefetch_count: u16) -> Outcome<()> {
-        let qos = BasicQos {
-            prefetch_count,
-            ..BasicQos::default()
-        };
-        self.call(qos, "basic.qos-ok").await
+        self.call(request::prefetch(prefetch_count)).await
     }
 
     /// Consumes from a queue without acknowledgements, until [`Client::cancel`].
     pub async fn consume_no_ack(&mut self, queue: &str) -> Outcome<()> {
         self.stake(queue, Stake::All);
-        self.call(
-            BasicConsume {
-                queue: short(queue),
-                consumer_tag: short(CONSUMER),
-                no_ack: true,
-                ..BasicConsume::default()
-            },
-            "basic.consume-ok",
-        )
-        .await
+        self.call(request::consume(queue, CONSUMER, true)).await
     }
 
     /// Ends its consumer. What it was given comes before that is answered, and waits among the events.
@@ -71,7 +49,7 @@ impl Client {
             consumer_tag: short(CONSUMER),
             ..BasicCancel::default()
         };
-        self.call(cancel, "basic.cancel-ok").await?;
+        self.call(cancel).await?;
         self.oracle
             .state()
             .messages
@@ -94,7 +72,7 @@ impl Client {
             &self.host,
             format_args!("asks {}: {get:?}", node_name(self.node)),
         );
-        let got = match self.send(super::CHANNEL, get, until).await {
+        let got = match self.send(get, until).await {
             Ok(()) => self.got(until).await,
             Err(failure) => Err(failure),
         };
@@ -114,11 +92,11 @@ impl Client {
     /// The answer to a get.
     async fn got(&mut self, until: Instant) -> Outcome<Option<Incoming>> {
         loop {
-            if let Some(payload) = self.next_method(until).await? {
-                if matches!(Method::decode(&payload), Ok(Method::BasicGetEmpty)) {
+            if let Some(answer) = self.next_method(until).await? {
+                if answer == Answer::Other("basic.get-empty") {
                     return Ok(None);
                 }
-                self.surprised(&payload, "basic.get-ok");
+                self.surprised(answer, "basic.get-ok");
             }
             if let Some(got) = self.got.take() {
                 return Ok(Some(got));
@@ -228,14 +206,7 @@ impl Client {
     /// Acknowledges a delivery, and all before it if asked for.
     pub async fn ack(&mut self, delivery_tag: u64, multiple: bool) -> Outcome<()> {
         self.settles(delivery_tag, multiple, false);
-        self.tell(
-            BasicAck {
-                delivery_tag,
-                multiple,
-            },
-            "ack",
-        )
-        .await
+        self.tell(request::ack(delivery_tag, multiple), "ack").await
     }
 
     /// Puts a delivery back.
