@@ -18,8 +18,8 @@ const ANSWER: Duration = Duration::from_secs(30);
 pub fn open(target: &Target, name: &str) -> Result<Connection> {
     // No heartbeats: a producer without confirms does not read, and every wait has a deadline.
     let login = Login {
-        user: &target.user,
-        password: &target.password,
+        user: target.user.as_bytes(),
+        password: target.password.as_bytes(),
         vhost: short(&target.vhost)?,
         properties: &[("product", "warren-bench"), ("connection_name", name)],
         ..Login::guest()

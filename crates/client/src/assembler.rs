@@ -3,7 +3,7 @@
 //! A content is a method, one header, and exactly as much body as that announces, with nothing but
 //! heartbeats between them. As there is one channel, the frames' channel numbers are not looked at.
 //!
-//! Cost: a message's names and body are copied; outcomes and answers allocate nothing.
+//! Cost: a message's names, properties and body are copied; outcomes and answers allocate nothing.
 
 use warren_protocol::{FrameKind, Method, RawFrame, ShortStr, parse_content_header, parse_frame};
 
@@ -51,6 +51,9 @@ impl Assembler {
                     return broken("a content header out of place");
                 }
                 self.size = Some(header.body_size);
+                if let Some(Event::Delivered(message) | Event::Got(message)) = &mut self.partial {
+                    message.properties = header.properties.to_vec();
+                }
             }
             FrameKind::Body => match (self.size, self.body()) {
                 (_, None) => return broken("a body out of place"),
@@ -98,15 +101,15 @@ fn event(method: Method<'_>) -> Event {
             redelivered: deliver.redelivered,
             exchange: text(deliver.exchange),
             key: text(deliver.routing_key),
-            body: Vec::new(),
+            ..Delivery::default()
         }),
         Method::BasicGetOk(got) => Event::Got(Delivery {
-            consumer: String::new(),
+            remaining: got.message_count,
             tag: got.delivery_tag,
             redelivered: got.redelivered,
             exchange: text(got.exchange),
             key: text(got.routing_key),
-            body: Vec::new(),
+            ..Delivery::default()
         }),
         Method::BasicCancel(cancel) => Event::Cancelled(text(cancel.consumer_tag)),
         Method::ConnectionBlocked(_) => Event::Blocked(true),

@@ -26,8 +26,8 @@ pub enum Event {
     Answer(Answer),
 }
 
-/// A message from a queue, without its properties.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A message from a queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delivery {
     /// The consumer's tag; empty for a get.
     pub consumer: String,
@@ -39,6 +39,10 @@ pub struct Delivery {
     pub exchange: String,
     /// Its routing key.
     pub key: String,
+    /// Messages left in the queue, which only a get is told.
+    pub remaining: u32,
+    /// Its property list, from the flags on.
+    pub properties: Vec<u8>,
     /// Its body.
     pub body: Vec<u8>,
 }

@@ -12,9 +12,9 @@ use crate::{Answer, FRAME_MAX};
 #[derive(Clone, Copy)]
 pub struct Login<'a> {
     /// The user's name.
-    pub user: &'a str,
+    pub user: &'a [u8],
     /// The password, sent by the mechanism PLAIN.
-    pub password: &'a str,
+    pub password: &'a [u8],
     /// The virtual host.
     pub vhost: ShortStr<'a>,
     /// What the broker shows of the client, such as `connection_name`.
@@ -31,8 +31,8 @@ impl Login<'_> {
     /// As guest to the virtual host `/`, without heartbeats.
     pub fn guest() -> Self {
         Self {
-            user: "guest",
-            password: "guest",
+            user: b"guest",
+            password: b"guest",
             vhost: "/".into(),
             properties: &[],
             capabilities: &[
@@ -56,7 +56,7 @@ impl Login<'_> {
         frame(ConnectionStartOk {
             client_properties: properties.as_table(),
             mechanism: "PLAIN".into(),
-            response: format!("\0{}\0{}", self.user, self.password).as_bytes(),
+            response: &[b"\0", self.user, b"\0", self.password].concat(),
             locale: "en_US".into(),
         })
     }

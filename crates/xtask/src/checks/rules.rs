@@ -34,7 +34,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("warren-node", &["warren-session", "warren-consensus"]),
-    ("warren-management", &["warren-node"]),
+    ("warren-management", &["warren-node", "warren-client"]),
     (
         "warren",
         &["warren-node", "warren-management", "warren-storage-rocksdb"],
