@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use warren_consensus::{Committed, Leadership};
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
-use warren_queue::leader::Leader;
+use warren_queue::leader::{Gathering, Leader};
 
 /// A leader delivers while a majority has backed it within this time: less than the least time in
 /// which another can be elected.
@@ -91,7 +91,7 @@ impl Lane {
         let table = node.metadata().table().read();
         // One that is up and not linked yet may be so in a moment.
         let up = table.nodes().filter(|known| known.up).map(|known| known.id);
-        let gathering = up.chain(node.linked()).chain([node.id()]).collect();
+        let missing = up.chain(node.linked()).chain([node.id()]).collect();
         // Sessions whose incarnation has ended, or whose node was forgotten, while nobody led.
         let mut ended: BTreeMap<NodeId, Incarnation> = (state.sessions())
             .filter(|_| self.now.table_is_current)
@@ -100,8 +100,9 @@ impl Lane {
         ended.extend(table.nodes().map(|known| (known.id, known.last_ended())));
         drop(table);
         let earlier = node.leaders().get(shard).map(|leader| leader.node);
-        let earlier = earlier.filter(|earlier| *earlier != node.id());
-        let leader = Leader::of_shard((shard, term), state, gathering, earlier, self.now.steady);
+        let earlier = earlier.and_then(|id| Some((id, node.transport()?.heard(id)?)));
+        let gathering = Gathering::new(missing, earlier, self.now.steady);
+        let leader = Leader::of_shard((shard, term), state, gathering);
         self.led.insert(
             realm,
             Led {

@@ -75,7 +75,10 @@ impl World for LaneWorld<'_> {
         )
     }
 
-    fn is_linked(&self, node: NodeId) -> bool {
-        node == self.node.id() || self.node.linked().contains(&node)
+    fn heard(&self, node: NodeId) -> Option<u64> {
+        if node == self.node.id() {
+            return Some(0);
+        }
+        self.node.transport()?.heard(node)
     }
 }

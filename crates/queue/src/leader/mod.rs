@@ -18,6 +18,7 @@
 mod applying;
 mod batches;
 mod deleting;
+mod gathering;
 mod outbox;
 mod proposals;
 mod questions;
@@ -30,6 +31,7 @@ mod tests;
 mod turn;
 
 pub use deleting::{Deletion, Purpose};
+pub use gathering::Gathering;
 pub use outbox::Outbox;
 pub use questions::WAIT_MAX;
 pub use turn::{DeadLetters, Definition, Now, Output, Turn, World};

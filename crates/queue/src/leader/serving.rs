@@ -6,7 +6,7 @@
 
 use super::batches::Intake;
 use super::proposals::{Due, Proposals};
-use super::{Leader, Turn};
+use super::{Gathering, Leader, Turn};
 use crate::index::{GOT_FROM, IN_USE, Index};
 use crate::queue::Service;
 use crate::shard::Shard;
@@ -15,24 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use warren_model::{NodeId, QueueId, ShardId, planted};
 
-/// How long a new leader waits for the leader before it, which in most cases is dead.
-const GATHER_EARLIER_MAX: Duration = Duration::from_millis(400);
-/// How long it waits for nodes that are not linked: links that were cut for a moment need a while
-/// to carry again.
-const GATHER_UNLINKED_MAX: Duration = Duration::from_secs(2);
-/// How long it waits for nodes that are linked: they live, and their consumers' messages would be
-/// delivered twice. A node that hangs loses its links before.
-const GATHER_MAX: Duration = Duration::from_secs(6);
 /// How soon a leader that no majority backs wants to hear again whether one does.
 const BACKING_PAUSE: Duration = Duration::from_millis(20);
-
-/// Nodes that are not waited for any longer.
-#[derive(Clone, Copy, Debug)]
-enum Missing {
-    Earlier(Option<NodeId>),
-    Unlinked,
-    All,
-}
 
 #[derive(Debug)]
 pub(super) struct Term {
@@ -40,10 +24,7 @@ pub(super) struct Term {
     pub(super) number: u64,
     pub(super) proposals: Proposals,
     pub(super) intake: Intake,
-    /// Nodes whose sessions have not attached their consumers yet.
-    gathering: BTreeSet<NodeId>,
-    /// When it gives up on which of them, the last time first.
-    patience: Vec<(Duration, Missing)>,
+    gathering: Gathering,
     /// By queue: messages before this position may have been delivered by an earlier leader.
     inherited: BTreeMap<QueueId, u64>,
     /// Queues that have had consumers, of which it is not known yet whether they have one now.
@@ -58,9 +39,8 @@ impl Term {
     }
 
     pub(super) fn next_moment(&mut self, now: Duration) -> Option<Duration> {
-        let gives_up = self.patience.last().filter(|_| !self.gathering.is_empty());
         let moments = [
-            gives_up.map(|(at, _)| *at),
+            self.gathering.next_moment(now),
             (!self.is_backed).then_some(now + BACKING_PAUSE),
             self.intake.may_resume.then_some(now),
             self.proposals.next_moment(now),
@@ -70,18 +50,8 @@ impl Term {
 }
 
 impl Leader {
-    /// The leader of a shard in a new term. It waits for the sessions of the nodes in `gathering`,
-    /// of which `earlier` led before. Call [`Leader::review`] for the shard's queues next.
-    pub fn of_shard(
-        (shard, number): (ShardId, u64),
-        state: &Shard,
-        mut gathering: BTreeSet<NodeId>,
-        earlier: Option<NodeId>,
-        now: Duration,
-    ) -> Self {
-        if planted!(GatherSkipped) {
-            gathering.clear();
-        }
+    /// The leader of a shard in a new term. Call [`Leader::review`] for the shard's queues next.
+    pub fn of_shard((shard, number): (ShardId, u64), state: &Shard, gathering: Gathering) -> Self {
         let inherited = state
             .queues()
             .map(|(id, index)| (id, index.delivered_to().min(index.next())))
@@ -95,11 +65,6 @@ impl Leader {
             proposals: Proposals::default(),
             intake: Intake::default(),
             gathering,
-            patience: vec![
-                (now + GATHER_MAX, Missing::All),
-                (now + GATHER_UNLINKED_MAX, Missing::Unlinked),
-                (now + GATHER_EARLIER_MAX, Missing::Earlier(earlier)),
-            ],
             inherited: inherited.collect(),
             doubtful: used.map(|(id, _)| id).collect(),
             is_backed: false,
@@ -119,7 +84,7 @@ impl Leader {
     /// Whether it knows all consumers, and no other leader can know better.
     pub fn delivers(&self) -> bool {
         self.term.as_ref().is_none_or(|term| {
-            term.gathering.is_empty()
+            term.gathering.is_over()
                 && (term.is_backed || planted!(StaleLeaderDelivers))
                 && !term.is_handing_over
         })
@@ -134,20 +99,12 @@ impl Leader {
     /// All sessions of a node have attached their consumers.
     pub fn reattached(&mut self, node: NodeId, turn: &mut Turn<'_>) {
         self.sessions_back(node, turn);
-        self.change_term(turn, |term| term.gathering.retain(|other| *other != node));
+        self.change_term(turn, |term| term.gathering.answered(node));
     }
 
     pub(super) fn give_up_gathering(&mut self, turn: &mut Turn<'_>) {
         let (now, world) = (turn.now.steady, turn.world);
-        self.change_term(turn, |term| {
-            while let Some((_, missing)) = term.patience.pop_if(|(at, _)| *at <= now) {
-                term.gathering.retain(|node| match missing {
-                    Missing::Earlier(earlier) => Some(*node) != earlier,
-                    Missing::Unlinked => world.is_linked(*node),
-                    Missing::All => false,
-                });
-            }
-        });
+        self.change_term(turn, |term| term.gathering.give_up(now, world));
     }
 
     /// Leadership is about to be handed over: says of each queue what was delivered, so that the

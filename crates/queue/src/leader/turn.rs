@@ -41,8 +41,8 @@ pub trait World {
     fn entry(&self, index: u64) -> Option<Bytes>;
     /// A message's value in the state store, see [`crate::stored`].
     fn stored(&self, queue: QueueId, position: u64) -> Option<Bytes>;
-    /// Whether a node is this one, or linked with it.
-    fn is_linked(&self, node: NodeId) -> bool;
+    /// A count that grows while a linked node lives. None if it is neither linked nor this one.
+    fn heard(&self, node: NodeId) -> Option<u64>;
 }
 
 /// A queue as the routing table has it.

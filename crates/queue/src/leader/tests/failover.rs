@@ -90,6 +90,21 @@ fn a_node_that_never_answers_is_given_up() {
 }
 
 #[test]
+fn the_earlier_leader_is_given_up_soon_only_if_its_link_is_silent() {
+    for (heard, is_unlinked, waits_ms) in [(0, false, 400), (0, true, 2_000), (1, false, 6_000)] {
+        let mut rig = with_messages(1);
+        rig.around.led_before = true;
+        rig.elect();
+        (rig.around.heard, rig.around.is_unlinked) = (heard, is_unlinked);
+        rig.consume(1, 0, 0);
+        rig.pass(waits_ms - 1);
+        assert_eq!(flags(&mut rig), [], "{waits_ms}");
+        rig.pass(1);
+        assert_eq!(flags(&mut rig), [(1, false)], "{waits_ms}");
+    }
+}
+
+#[test]
 fn nothing_is_delivered_before_the_log_says_so_or_without_a_majority() {
     let mut rig = with_messages(2);
     rig.is_stalled = true;

@@ -3,7 +3,7 @@
 use crate::calls::*;
 use crate::entry::record_at;
 use crate::index::{Index, Location};
-use crate::leader::{Definition, Leader, Now, Output, Turn, World};
+use crate::leader::{Definition, Gathering, Leader, Now, Output, Turn, World};
 use crate::mark::Reason;
 use crate::numbers::{Counts, Details};
 use crate::refusals::Refusals;
@@ -33,6 +33,9 @@ pub(super) struct Around {
     pub(super) rules: Rules,
     pub(super) auto_delete: bool,
     pub(super) log: Vec<Bytes>,
+    pub(super) led_before: bool,
+    pub(super) heard: u64,
+    pub(super) is_unlinked: bool,
     store: BTreeMap<u64, Bytes>,
 }
 
@@ -54,8 +57,8 @@ impl World for Around {
         self.store.get(&position).cloned()
     }
 
-    fn is_linked(&self, _: NodeId) -> bool {
-        true
+    fn heard(&self, _: NodeId) -> Option<u64> {
+        (!self.is_unlinked).then_some(self.heard)
     }
 }
 
@@ -241,7 +244,9 @@ impl Rig {
         );
         (self.proposed, self.out, self.is_stalled) = Default::default();
         let term = (ShardId(0), self.leader.term() + 1);
-        self.leader = Leader::of_shard(term, &self.state, [NODE].into(), None, self.now.steady);
+        let earlier = self.around.led_before.then_some((NODE, self.around.heard));
+        let gathering = Gathering::new([NODE].into(), earlier, self.now.steady);
+        self.leader = Leader::of_shard(term, &self.state, gathering);
         self.act(|leader, turn| {
             leader.set_backed(true, turn);
             leader.review(QUEUE, turn);
