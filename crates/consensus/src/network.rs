@@ -53,6 +53,9 @@ pub(crate) struct Route {
     pub(crate) appends: TrafficClass,
     /// Snapshots.
     pub(crate) snapshots: TrafficClass,
+    /// Whether a commit gets a request of its own. Else followers hear of it with the next append or
+    /// heartbeat, which halves the requests of a group that gets one entry at a time.
+    pub(crate) announces_commits: bool,
     /// Appends under way to one node.
     pub(crate) appends_max: usize,
     /// Bytes of them, beside the last one.
@@ -71,6 +74,8 @@ impl Route {
             heartbeats: TrafficClass::Raft,
             appends: TrafficClass::Raft,
             snapshots: TrafficClass::Control,
+            // A change is answered when all have applied it.
+            announces_commits: true,
             appends_max: 64,
             append_bytes_max: usize::MAX,
             deadline,
@@ -256,6 +261,9 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin + Send> Appends<S> {
                 Some(request) = async { self.input.as_mut()?.next().await.or_else(|| { self.input = None; None }) }, if room && self.input.is_some() => {
                     let (previous, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
                     let first = std::mem::take(&mut self.first);
+                    if request.entries.is_empty() && !first && !route.announces_commits {
+                        continue;
+                    }
                     let bytes = bytes_of(&request.entries);
                     self.flying += bytes;
                     let append = self.connection.append(request, first);

@@ -495,6 +495,7 @@ fn route(shard: ShardId, config: &ShardsConfig) -> Route {
         heartbeats: TrafficClass::ShardHeartbeat,
         appends: TrafficClass::Shard,
         snapshots: TrafficClass::Shard,
+        announces_commits: false,
         appends_max: APPENDS_MAX,
         append_bytes_max: APPEND_BYTES_MAX,
         deadline: config.lease,

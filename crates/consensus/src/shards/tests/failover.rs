@@ -475,3 +475,24 @@ async fn a_heartbeat_is_sent_whatever_its_task_did_before() {
     tokio::time::sleep(Duration::from_millis(10)).await;
     assert!(sent() > before);
 }
+
+#[tokio::test(start_paused = true)]
+async fn followers_hear_of_a_commit_without_a_request_for_it() {
+    let world = World::founded(&[1, 2, 3]).await;
+    world.propose("first").await;
+    world.equal(&[1, 2, 3]).await;
+    let (leader, term) = world.leader().await;
+    for node in world.nodes.values() {
+        node.disk.set_sync_delay(Duration::from_millis(50));
+    }
+    assert!(world.at(leader).propose(SHARD, term, bytes("second")));
+    // It is sent by then, and not committed.
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    let sent = world.net.bytes(TrafficClass::Shard);
+    let has_both = |node| texts(&world.seen(node).entries) == ["first", "second"];
+    eventually("all have applied it", || {
+        (1..=3).all(has_both).then_some(())
+    })
+    .await;
+    assert_eq!(world.net.bytes(TrafficClass::Shard), sent);
+}
