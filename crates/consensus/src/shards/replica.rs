@@ -24,7 +24,8 @@ pub trait Replica: Send + Sync + 'static {
     fn view(&self) -> BoxFuture<'static, Result<Scan, StorageError>>;
 
     /// Records of another node's view have come; `first`: forget what was staged before. They are written to storage as they
-    /// come and need not be durable before [`Self::install`]. The state itself stays as it is.
+    /// come and need not be durable before [`Self::install`]. The state itself stays as it is,
+    /// and may be given entries from before the view until then.
     fn stage(
         &self,
         records: Vec<(Bytes, Bytes)>,

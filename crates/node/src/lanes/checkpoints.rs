@@ -142,8 +142,13 @@ impl Lane {
         let mut batches = Vec::new();
         if first {
             batches = state_keys::delete_generation(shard, generation);
-            hosted.staged = true;
-        } else if !hosted.staged {
+            let applied = records
+                .iter()
+                .find(|(key, _)| key[..] == [state_keys::APPLIED]);
+            hosted.staged =
+                applied.and_then(|(_, index)| Some(u64::from_be_bytes(*index.first_chunk()?)));
+        }
+        if hosted.staged.is_none() {
             let _ = done.send(Err(incomplete()));
             return;
         }
@@ -166,7 +171,11 @@ impl Lane {
     /// What was staged is the state from now on.
     pub(super) fn install(&mut self, shard: ShardId, position: &[u8], done: Done) {
         let store = self.store();
-        let Some(hosted) = self.shards.get(&shard).filter(|hosted| hosted.staged) else {
+        let Some(hosted) = self
+            .shards
+            .get(&shard)
+            .filter(|hosted| hosted.staged.is_some())
+        else {
             let _ = done.send(Err(incomplete()));
             return;
         };
@@ -195,11 +204,11 @@ impl Lane {
         sync_then(&self.node, store, written, done);
     }
 
-    /// Entries follow the state as it is: what was staged of a view will not replace it.
-    pub(super) fn drop_staged(&mut self, shard: ShardId) {
+    /// Deletes a staged view that the log has caught up with.
+    pub(super) fn drop_overtaken_view(&mut self, shard: ShardId) {
         let store = self.store();
         if let Some(hosted) = self.shards.get_mut(&shard)
-            && std::mem::take(&mut hosted.staged)
+            && hosted.take_overtaken_view()
             && let Err(error) =
                 store.write_spaces(state_keys::delete_generation(shard, hosted.generation + 1))
         {

@@ -52,7 +52,6 @@ impl Lane {
     }
 
     fn apply(&mut self, shard: ShardId, entries: Vec<Committed>) {
-        self.drop_staged(shard);
         let (realm, node, mut effects) = (Realm::Shard(shard), self.node.clone(), Vec::new());
         let leads = self.led.contains_key(&realm);
         for entry in entries {
@@ -76,6 +75,7 @@ impl Lane {
                 }
             });
         }
+        self.drop_overtaken_view(shard);
         self.reclaim(shard);
     }
 

@@ -26,8 +26,8 @@ pub(crate) struct Hosted {
     pub(crate) stored: BTreeMap<QueueId, u64>,
     /// Views that are being sent: while there is one, nothing that it may refer to goes.
     pub(crate) views: Vec<std::sync::Weak<()>>,
-    /// Parts of another node's view lie in the next place in the store.
-    pub(crate) staged: bool,
+    /// Parts of another node's view lie in the next place in the store: that of this entry.
+    pub(crate) staged: Option<u64>,
     /// An entry could not be applied.
     pub(crate) damaged: bool,
 }
@@ -42,6 +42,13 @@ impl Hosted {
         let bytes = bytes.saturating_add(ENTRY_COST);
         self.log_bytes += u64::from(bytes);
         self.log.push_back((index, bytes));
+    }
+
+    /// Whether the staged view has become useless just now. Earlier entries do not make it so: a
+    /// heartbeat may commit them while it comes, and the group stops if it cannot install it then.
+    pub(crate) fn take_overtaken_view(&mut self) -> bool {
+        let applied = self.state.applied();
+        self.staged.take_if(|view| *view <= applied).is_some()
     }
 
     /// Whether a view is being sent.
@@ -81,6 +88,22 @@ impl Recent {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_staged_view_outlasts_the_entries_before_it() {
+        let mut hosted = Hosted {
+            staged: Some(3),
+            ..Hosted::default()
+        };
+        let dropped = [1, 2, 3, 4].map(|index| {
+            hosted
+                .state
+                .apply(index, &Bytes::new(), &mut |_| ())
+                .unwrap();
+            hosted.take_overtaken_view()
+        });
+        assert_eq!(dropped, [false, false, true, false]);
+    }
 
     #[test]
     fn the_newest_payloads_are_kept_and_no_more() {
