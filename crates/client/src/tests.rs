@@ -33,6 +33,8 @@ fn a_delivery_is_whole_however_it_is_cut() {
             redelivered: true,
             exchange: "x".into(),
             key: "k".into(),
+            remaining: 0,
+            properties: vec![0, 0],
             body,
         };
         assert_eq!(first(&out), Ok(Some(Event::Delivered(expected))));
