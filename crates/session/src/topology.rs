@@ -7,7 +7,7 @@ use crate::requests::{Class, Waiting};
 use crate::{Check, Fault, Flow, Host, Request};
 use std::borrow::Cow;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
-use warren_model::{Command, QueueId, Refusal};
+use warren_model::{Command, Refusal};
 use warren_protocol as wire;
 use warren_protocol::{Method, ShortStr};
 
