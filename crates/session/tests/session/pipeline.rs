@@ -2,7 +2,7 @@
 
 use crate::peer::{Call, M, Peer, frame, publish, queue_ref, short};
 use warren_model::command::{Binding, DeclareQueue, Destination};
-use warren_model::{Command, Outcome, QueueId, Refusal};
+use warren_model::{Command, Outcome, Refusal};
 use warren_protocol as wire;
 use warren_protocol::{Method, QueueBind, QueueDeclare, QueueDeclareOk};
 use warren_session::{Phase, Reply, Request};
