@@ -2,7 +2,8 @@
 //!
 //! Each step is called in the phase that waits for it, and moves the connection on to the next phase or refuses it.
 
-use crate::connection::{Identity, Phase, Session, Step};
+use crate::connection::{Phase, Session, Step};
+use crate::offer::Identity;
 use crate::{Fault, Host};
 use warren_model::Refusal;
 use warren_protocol as wire;

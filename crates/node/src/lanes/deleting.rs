@@ -1,7 +1,8 @@
 //! Proposes the deletions that leaders ask for, and answers those who wait for them.
 
-use super::{COMMAND_DEADLINE, Lane, LaneMessage, Realm};
+use super::{Lane, LaneMessage, Realm};
 use crate::access::audit::Who;
+use crate::node::COMMAND_DEADLINE;
 use crate::sessions::client::changed;
 use crate::wire::{Answer, ToSession};
 use futures::FutureExt;
