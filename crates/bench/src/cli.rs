@@ -2,6 +2,7 @@
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::rules::Rule;
 use crate::target::Target;
 use crate::workloads::Workload;
 
@@ -33,6 +34,10 @@ pub enum Command {
     Load(LoadOptions),
     /// Declare queues and bind them, one at a time and pipelined; delete them again.
     Declare(DeclareOptions),
+    /// Send messages through a queue that has rules, and count those that come to their end.
+    Rules(RulesOptions),
+    /// Make remote calls by direct reply-to, and count the round trips.
+    Calls(CallsOptions),
     /// Run named workloads against two brokers in turn, and print the ratios.
     Compare(CompareOptions),
 }
@@ -147,6 +152,34 @@ pub struct DeclareOptions {
     /// Non-durable instead of durable queues and exchange.
     #[arg(long)]
     pub transient: bool,
+}
+
+/// `warren-bench rules`
+#[derive(Debug, Clone, Args)]
+pub struct RulesOptions {
+    /// The brokers; the first one is used.
+    #[command(flatten)]
+    pub urls: Urls,
+    /// What happens to each message.
+    #[arg(value_enum)]
+    pub rule: Rule,
+    /// Measured time.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    pub seconds: u32,
+}
+
+/// `warren-bench calls`
+#[derive(Debug, Clone, Args)]
+pub struct CallsOptions {
+    /// The brokers.
+    #[command(flatten)]
+    pub urls: Urls,
+    /// Connections that call, each one call at a time.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub callers: u16,
+    /// Measured time.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    pub seconds: u32,
 }
 
 /// `warren-bench compare`

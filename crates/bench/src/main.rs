@@ -2,14 +2,15 @@
 //!
 //! Flow of a load: [`plan`] says which queues there are and where each message must arrive, [`topology`] declares that,
 //! [`load`] opens a connection and a thread per [`producer`] and [`consumer`], samples their [`meter`] over the measured time,
-//! lets them drain, and hands what was received to the [`checker`]. [`declare`] measures declarations, [`compare`] runs the
+//! lets them drain, and hands what was received to the [`checker`]. [`declare`] measures declarations,
+//! [`rules`] and [`calls`] count without checking each message, [`compare`] runs the
 //! named [`workloads`] (each a command line of this program) against two brokers in turn, [`report`] prints a line for people
 //! and a line of JSON.
 //!
 //! Invariants:
 //! - Only loopback addresses are loaded ([`target`]).
 //! - Every wait has a deadline: a run ends by itself, whatever the broker does, and deletes what it declared.
-//! - Every message carries its run, stream and number ([`body`]), so that each loss, duplicate and reordering is seen. A message
+//! - Every message of a load carries its run, stream and number ([`body`]), so that each loss, duplicate and reordering is seen. A message
 //!   counts as lost only if the consumers went idle without it, never because time ran out.
 //! - What the broker has not been asked to hold is bounded: producers wait once `--backlog` messages are under way.
 //!
@@ -22,6 +23,7 @@
 
 mod bitmap;
 mod body;
+mod calls;
 mod checker;
 mod cli;
 mod compare;
@@ -37,6 +39,7 @@ mod plan;
 mod producer;
 mod report;
 mod ring;
+mod rules;
 mod target;
 mod topology;
 mod workloads;
@@ -62,6 +65,8 @@ fn main() -> ExitCode {
             report.print();
             0
         }),
+        Command::Rules(options) => rules::run(&options).map(print_rate),
+        Command::Calls(options) => calls::run(&options).map(print_rate),
         Command::Compare(options) => compare::run(&options),
     };
     match outcome {
@@ -71,4 +76,13 @@ fn main() -> ExitCode {
             ExitCode::from(EXIT_FAILED)
         }
     }
+}
+
+/// Returns the exit code.
+fn print_rate(per_second: f64) -> u8 {
+    println!(
+        "{per_second:.0} a second\n{}",
+        serde_json::json!({"per_second": per_second})
+    );
+    0
 }

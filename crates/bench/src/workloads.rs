@@ -4,7 +4,7 @@ use anyhow::Result;
 use clap::{Parser as _, ValueEnum};
 
 use crate::cli::{Cli, Command};
-use crate::{declare, load};
+use crate::{calls, declare, load, rules};
 
 /// A workload's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -42,6 +42,30 @@ pub enum Workload {
     /// Queues, one at a time
     #[value(name = "declare-queues")]
     DeclareQueues,
+    /// A quorum queue without rules, to compare the next ones with
+    #[value(name = "rules-none")]
+    RulesNone,
+    /// Rules that never act
+    #[value(name = "rules-idle")]
+    RulesIdle,
+    /// Dead letters of rejected messages
+    #[value(name = "dead-by-reject")]
+    DeadByReject,
+    /// Dead letters of expired messages
+    #[value(name = "dead-by-ttl")]
+    DeadByTtl,
+    /// Dead letters of a full queue
+    #[value(name = "dead-by-length")]
+    DeadByLength,
+    /// Five priorities, mixed
+    #[value(name = "priorities")]
+    Priorities,
+    /// Direct reply-to, one caller
+    #[value(name = "calls-1")]
+    Calls1,
+    /// Direct reply-to, a hundred callers
+    #[value(name = "calls-100")]
+    Calls100,
 }
 
 /// What each workload runs, for `--help`.
@@ -58,6 +82,14 @@ Workloads are commands of this program; loads count deliveries a second, declara
   declare-bindings            declare bindings --count 20000
   declare-bindings-pipelined  declare bindings-pipelined --count 20000
   declare-queues              declare queues --count 5000
+  rules-none                  rules none
+  rules-idle                  rules idle
+  dead-by-reject              rules reject
+  dead-by-ttl                 rules ttl
+  dead-by-length              rules length
+  priorities                  rules priorities
+  calls-1                     calls
+  calls-100                   calls --callers 100
 
 Example: warren-bench compare --base 127.0.0.1:5672 --other 127.0.0.1:5673 transient-16 confirmed-1k declare-bindings";
 
@@ -70,6 +102,16 @@ pub struct Measured {
     pub lost_confirmed: u64,
     /// What went wrong.
     pub errors: Vec<String>,
+}
+
+impl Measured {
+    fn unchecked(per_second: f64) -> Self {
+        Self {
+            per_second,
+            lost_confirmed: 0,
+            errors: Vec::new(),
+        }
+    }
 }
 
 impl Workload {
@@ -99,6 +141,14 @@ impl Workload {
             Self::DeclareBindings => "declare bindings --count 20000",
             Self::DeclareBindingsPipelined => "declare bindings-pipelined --count 20000",
             Self::DeclareQueues => "declare queues --count 5000",
+            Self::RulesNone => "rules none",
+            Self::RulesIdle => "rules idle",
+            Self::DeadByReject => "rules reject",
+            Self::DeadByTtl => "rules ttl",
+            Self::DeadByLength => "rules length",
+            Self::Priorities => "rules priorities",
+            Self::Calls1 => "calls",
+            Self::Calls100 => "calls --callers 100",
         }
     }
 
@@ -122,12 +172,17 @@ impl Workload {
             Command::Declare(mut options) => {
                 options.urls.url = brokers.to_vec();
                 options.seconds = times.seconds;
-                let report = declare::run(&options)?;
-                Ok(Measured {
-                    per_second: report.first_per_second(),
-                    lost_confirmed: 0,
-                    errors: Vec::new(),
-                })
+                Ok(Measured::unchecked(
+                    declare::run(&options)?.first_per_second(),
+                ))
+            }
+            Command::Rules(mut options) => {
+                (options.urls.url, options.seconds) = (brokers.to_vec(), times.seconds);
+                rules::run(&options).map(Measured::unchecked)
+            }
+            Command::Calls(mut options) => {
+                (options.urls.url, options.seconds) = (brokers.to_vec(), times.seconds);
+                calls::run(&options).map(Measured::unchecked)
             }
             Command::Compare(_) => anyhow::bail!("a workload cannot be a comparison"),
         }

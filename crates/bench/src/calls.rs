@@ -1,0 +1,101 @@
+//! Remote calls by direct reply-to: each caller has a connection and one call under way.
+//!
+//! The server answers at the first broker; callers are spread over the others, if there are any.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use warren_client::{CHANNEL, Connection, Delivery, Event, FRAME_MAX, request};
+use warren_protocol::{
+    BasicPublish, CLASS_BASIC, Method, Properties, QueueDeclare, ShortStr, write_content,
+};
+
+use crate::cli::CallsOptions;
+use crate::connection;
+
+const QUEUE: &str = "bench.calls";
+const REPLY_TO: &str = "amq.rabbitmq.reply-to";
+
+/// Returns the round trips a second.
+pub fn run(options: &CallsOptions) -> Result<f64> {
+    let brokers = &options.urls.url;
+    let mut server = connection::open(&brokers[0], "warren-bench server")?;
+    server.call(QueueDeclare {
+        exclusive: true,
+        ..request::declare_queue(QUEUE, false)
+    })?;
+    server.call(request::consume(QUEUE, "", true))?;
+    let others = brokers[usize::from(brokers.len() > 1)..].iter().cycle();
+    let mut callers = Vec::new();
+    for broker in others.take(options.callers.into()) {
+        let mut caller = connection::open(broker, "warren-bench caller")?;
+        caller.call(request::consume(REPLY_TO, "", true))?;
+        callers.push(caller);
+    }
+    let lasts = Duration::from_secs(options.seconds.into());
+    let until = Instant::now() + lasts;
+    let spawn = |caller| std::thread::spawn(move || call(caller, until));
+    let callers: Vec<_> = callers.into_iter().map(spawn).collect();
+    serve(server, options.callers)?;
+    let mut calls = 0;
+    for caller in callers {
+        calls += caller
+            .join()
+            .map_err(|_| anyhow!("a caller has panicked"))??;
+    }
+    Ok(calls as f64 / lasts.as_secs_f64())
+}
+
+/// Its last message asks for no reply, which tells the server that it is done.
+fn call(mut caller: Connection, until: Instant) -> Result<u64> {
+    let (mut question, mut goodbye, mut calls) = (Vec::new(), Vec::new(), 0);
+    write_message(&mut question, QUEUE.into(), Some(REPLY_TO.into()));
+    write_message(&mut goodbye, QUEUE.into(), None);
+    while Instant::now() < until {
+        caller.send(&question)?;
+        delivery(&mut caller).context("a caller")?;
+        calls += 1;
+    }
+    caller.send(&goodbye)?;
+    caller.close()?;
+    Ok(calls)
+}
+
+fn serve(mut server: Connection, mut callers: u16) -> Result<()> {
+    let mut out = Vec::new();
+    while callers > 0 {
+        let question = delivery(&mut server).context("the server")?;
+        match Properties::parse(&question.properties)?.reply_to {
+            Some(address) => write_message(&mut out, address, None),
+            None => callers -= 1,
+        }
+        if server.input.unread().is_empty() {
+            server.send(&out)?;
+            out.clear();
+        }
+    }
+    Ok(server.close()?)
+}
+
+fn delivery(connection: &mut Connection) -> Result<Delivery> {
+    let event = connection.event("delivery")?;
+    let Event::Delivered(delivery) = event else {
+        bail!("the broker sent {event:?}");
+    };
+    Ok(delivery)
+}
+
+fn write_message(out: &mut Vec<u8>, routing_key: ShortStr<'_>, reply_to: Option<ShortStr<'_>>) {
+    let mut properties = Vec::new();
+    Properties {
+        reply_to,
+        ..Properties::default()
+    }
+    .encode(&mut properties);
+    Method::from(BasicPublish {
+        routing_key,
+        ..BasicPublish::default()
+    })
+    .write(CHANNEL, out);
+    write_content(out, CHANNEL, FRAME_MAX, CLASS_BASIC, &properties, &[0; 16]);
+}

@@ -1,0 +1,182 @@
+//! Messages of 1 KiB through a queue that has rules, to their end in it or in its dead-letter queue.
+//!
+//! One connection publishes and consumes. A message counts against the window until it is both
+//! confirmed and at its end, so the rate is that of the whole way.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use clap::ValueEnum;
+use warren_client::{CHANNEL, Connection, Event, request};
+use warren_protocol::{
+    BasicPublish, BasicReject, CLASS_BASIC, Method, OwnedTable, OwnedValue, Properties,
+    QueueDeclare, Table, write_content,
+};
+
+use crate::cli::RulesOptions;
+use crate::connection::{self, short};
+use crate::topology;
+
+const WINDOW: u64 = 1000;
+/// Messages that are published, or acknowledged, in one write.
+const BATCH: u64 = 100;
+const PRIORITIES: u8 = 5;
+/// The tag of the consumer that rejects.
+const REJECTING: &str = "rejecting";
+
+/// What happens to each message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Rule {
+    /// It is consumed from a quorum queue without rules
+    None,
+    /// The same beside a time to live, a length limit and a dead-letter exchange that never act
+    Idle,
+    /// It is rejected, and dead-lettered at least once
+    Reject,
+    /// It expires after a millisecond, and is dead-lettered at least once
+    Ttl,
+    /// The next one pushes it out of its queue; RabbitMQ dead-letters it at most once
+    Length,
+    /// It has one of five priorities, in a classic queue, which RabbitMQ does not replicate
+    Priorities,
+}
+
+impl Rule {
+    fn arguments(self, dead: &str) -> OwnedTable {
+        let mut table = OwnedTable::new();
+        let kind = if self == Self::Priorities {
+            "classic"
+        } else {
+            "quorum"
+        };
+        table.put("x-queue-type", kind);
+        let numbers: &[(&str, i32)] = match self {
+            Self::None | Self::Reject => &[],
+            Self::Idle => &[("x-message-ttl", 600_000), ("x-max-length", 1_000_000)],
+            Self::Ttl => &[("x-message-ttl", 1)],
+            Self::Length => &[("x-max-length", 1)],
+            Self::Priorities => &[("x-max-priority", PRIORITIES.into())],
+        };
+        for (key, number) in numbers {
+            table.put(key, OwnedValue::I32(*number));
+        }
+        if self.kills() || self == Self::Idle {
+            table.put("x-dead-letter-exchange", "");
+            table.put("x-dead-letter-routing-key", dead);
+        }
+        if matches!(self, Self::Reject | Self::Ttl) {
+            table.put("x-dead-letter-strategy", "at-least-once");
+            table.put("x-overflow", "reject-publish");
+        }
+        table
+    }
+
+    fn kills(self) -> bool {
+        matches!(self, Self::Reject | Self::Ttl | Self::Length)
+    }
+}
+
+/// Returns the messages a second that came to their end.
+pub fn run(options: &RulesOptions) -> Result<f64> {
+    // The same names each time, so that runs compare: a queue's leader follows from its name.
+    let queues = ["bench.rules", "bench.rules.dead"].map(String::from);
+    let rate = measure(options, &queues);
+    let deleted = topology::delete(&options.urls.url, &queues, "");
+    rate.and_then(|rate| deleted.map(|()| rate))
+}
+
+fn measure(options: &RulesOptions, [queue, dead]: &[String; 2]) -> Result<f64> {
+    let rule = options.rule;
+    let mut connection = connection::open(&options.urls.url[0], "warren-bench rules")?;
+    for (name, rule) in [(dead, Rule::None), (queue, rule)] {
+        connection.call(QueueDeclare {
+            arguments: Table::parse(&rule.arguments(dead).to_bytes())?,
+            ..request::declare_queue(name, true)
+        })?;
+    }
+    connection.call(request::confirm())?;
+    connection.call(request::prefetch(2 * WINDOW as u16))?;
+    connection.call(request::consume(
+        if rule.kills() { dead } else { queue },
+        "",
+        false,
+    ))?;
+    if rule == Rule::Reject {
+        connection.call(request::consume(queue, REJECTING, false))?;
+    }
+    let batch = batch(rule, queue, connection.frame_max)?;
+    pump(
+        &mut connection,
+        &batch,
+        Duration::from_secs(options.seconds.into()),
+    )
+}
+
+fn batch(rule: Rule, queue: &str, frame_max: u32) -> Result<Vec<u8>> {
+    let publish = BasicPublish {
+        routing_key: short(queue)?,
+        ..BasicPublish::default()
+    };
+    let mut frames = Vec::new();
+    for priority in (1..=PRIORITIES).cycle().take(BATCH as usize) {
+        let mut properties = Vec::new();
+        Properties {
+            delivery_mode: Some(2),
+            priority: (rule == Rule::Priorities).then_some(priority),
+            ..Properties::default()
+        }
+        .encode(&mut properties);
+        Method::from(publish).write(CHANNEL, &mut frames);
+        write_content(
+            &mut frames,
+            CHANNEL,
+            frame_max,
+            CLASS_BASIC,
+            &properties,
+            &[0; 1024],
+        );
+    }
+    Ok(frames)
+}
+
+fn pump(connection: &mut Connection, batch: &[u8], lasts: Duration) -> Result<f64> {
+    let (mut sent, mut confirmed, mut ended) = (0, 0, 0u64);
+    let (began, mut out) = (Instant::now(), Vec::new());
+    while began.elapsed() < lasts {
+        while sent + BATCH <= ended.min(confirmed) + WINDOW {
+            out.extend_from_slice(batch);
+            sent += BATCH;
+        }
+        if out.len() >= batch.len() || connection.input.unread().is_empty() {
+            connection.send(&out)?;
+            out.clear();
+        }
+        match connection.event("delivery or confirm")? {
+            Event::Outcome {
+                tag,
+                refused: false,
+                ..
+            } => confirmed = confirmed.max(tag),
+            Event::Delivered(got) if got.consumer == REJECTING => {
+                let reject = BasicReject {
+                    delivery_tag: got.tag,
+                    requeue: false,
+                };
+                Method::from(reject).write(CHANNEL, &mut out);
+            }
+            Event::Delivered(got) => {
+                ended += 1;
+                if ended.is_multiple_of(BATCH) {
+                    Method::from(request::ack(got.tag, true)).write(CHANNEL, &mut out);
+                }
+            }
+            other @ (Event::Outcome { .. }
+            | Event::Returned(_)
+            | Event::Got(_)
+            | Event::Cancelled(_)
+            | Event::Blocked(_)
+            | Event::Answer(_)) => bail!("the broker sent {other:?}"),
+        }
+    }
+    Ok(ended as f64 / began.elapsed().as_secs_f64())
+}
