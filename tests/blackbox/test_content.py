@@ -163,6 +163,20 @@ def test_bodies_are_cut_to_the_receivers_frames(nodes, frame_max):
     assert max(size for _, _, size, _ in receiver.frames) <= frame_max
 
 
+def test_a20_a_get_is_cut_too_and_a_header_that_cannot_be_is_sent_whole(nodes):
+    """As RabbitMQ does. A header beyond the publisher's own frame_max ends its connection alone."""
+    publisher, receiver = nodes.channel(1, confirm=True), nodes.connect(3, frame_max=4096)
+    publisher.queue_declare("q1")
+    ch, body = receiver.channel(), bytes(range(250)) * 40_000
+    assert publisher.routed("", "q1", body, properties={"delivery_mode": 2})
+    assert ch.get("q1").body == body
+    assert max(size for _, _, size, _ in receiver.frames) == 4096
+    assert publisher.routed("", "q1", b"", headers={"long": "x" * 20_000})
+    publisher.connection.send_raw(publisher.publish_bytes("", "q1", headers={"long": "x" * 140_000})[:100])
+    publisher.connection.expect_close(501)
+    assert len(ch.get("q1").headers["long"]) == 20_000
+
+
 # --- A23: field tables ------------------------------------------------------------------------------------------------------------
 
 EVERY_TYPE = [

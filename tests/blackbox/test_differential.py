@@ -74,6 +74,17 @@ class Client:
             self.held.append(message.delivery_tag)
         return message and observed(message)
 
+    def consume(self):
+        """The message at the head, if there is one, through a consumer that is cancelled then."""
+        if not self.ch.exists(self.queue).message_count:
+            return None
+        self.ch.qos(1)
+        tag = self.ch.consume(self.queue)
+        [message] = self.ch.deliveries(1)
+        self.ch.cancel(tag)
+        self.held.append(message.delivery_tag)
+        return observed(message)
+
     def settle(self, which, method, options):
         if self.held:
             getattr(self.ch, method)(self.held.pop(which % len(self.held)), **options)
@@ -109,6 +120,8 @@ def steps(rng):
             (20, ("publish", str(number).encode().ljust(rng.randrange(2, 20)), {"delivery_mode": 2, **some(properties)})),
             (10, ("get", rng.random() < 0.2)),
             (10, ("settle", rng.randrange(10), *rng.choice(settlements))),
+            (3, ("consume",)),
+            (2 * (kind == "classic"), ("policy", {"expires": LONG_MS, **some(RULES)})),
             (1, ("purge",)),
             (1, ("declare", rules | some(RULES))),
         ]
@@ -130,8 +143,8 @@ def test_a_client_observes_the_same_as_on_rabbitmq(brokers, seed):
         return True
 
     with rabbit.connection, warren.connection:
-        for method, *arguments in steps(random.Random(seed)):
+        for number, (method, *arguments) in enumerate(steps(random.Random(seed))):
             print(method, *arguments)
             assert getattr(warren, method)(*arguments) == getattr(rabbit, method)(*arguments)
-            if method != "policy":
+            if number or method != "policy":
                 eventually(alike, PATIENCE_S, "equal lengths and dead letters")
