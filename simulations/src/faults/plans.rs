@@ -1,0 +1,171 @@
+//! The faults of a run, drawn from its seed before it begins.
+
+use super::{Fault, Kind};
+use crate::options::pick;
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use std::time::Duration;
+
+/// Calm before the first fault, so that runs have something to lose.
+const FIRST: Duration = Duration::from_secs(3);
+/// A node that stops in order may take so long; at the fault's end it is killed.
+const STOP_LASTS: Duration = Duration::from_secs(2);
+/// Between leaps, so that no lease sees two.
+const LEAPS_APART: Duration = Duration::from_secs(2);
+/// A copy of a disk that is younger may lack so little that nobody notices.
+const NOTICED: Duration = Duration::from_millis(1500);
+
+/// Draws a run's faults.
+pub(crate) fn plan(rng: &mut StdRng, kinds: &[Kind], nodes: usize, work: Duration) -> Vec<Fault> {
+    let mut faults: Vec<Fault> = Vec::new();
+    let pause_ms = *pick(rng, &[500, 2000, 6000]);
+    let longest_ms: u64 = *pick(rng, &[800, 4000, 12000]);
+    let mut at = FIRST;
+    while !kinds.is_empty() {
+        at += Duration::from_millis(rng.random_range(50..pause_ms * 2));
+        let mut lasts = Duration::from_millis(rng.random_range(100..longest_ms));
+        let kind = *pick(rng, kinds);
+        if kind == Kind::Stop {
+            lasts += STOP_LASTS;
+        }
+        if at + lasts > work {
+            break;
+        }
+        let node = rng.random_range(0..nodes);
+        let other = (node + rng.random_range(1..nodes.max(2))) % nodes;
+        let which = rng.random();
+        if kind.is_once() && faults.iter().any(|fault| fault.kind == kind) {
+            continue;
+        }
+        faults.push(Fault {
+            at,
+            lasts,
+            kind,
+            node,
+            other,
+            which,
+        });
+    }
+    faults
+}
+
+/// Draws faults one at a time, each for long, with some rest behind it: whatever comes of one comes about.
+pub(crate) fn plan_apart(
+    rng: &mut StdRng,
+    kinds: &[Kind],
+    nodes: usize,
+    work: Duration,
+) -> Vec<Fault> {
+    let mut faults: Vec<Fault> = Vec::new();
+    let mut at = FIRST;
+    while !kinds.is_empty() {
+        at += Duration::from_millis(rng.random_range(500..1500));
+        let lasts = Duration::from_millis(rng.random_range(2500..6000));
+        if at + lasts > work {
+            break;
+        }
+        let node = rng.random_range(0..nodes);
+        faults.push(Fault {
+            at,
+            lasts,
+            kind: *pick(rng, kinds),
+            node,
+            other: (node + 1) % nodes,
+            which: rng.random(),
+        });
+        at += lasts;
+    }
+    faults
+}
+
+/// Draws faults close to each other, most of them one at a time, and none for long: leaders change often, while there is a majority that can elect them.
+pub(crate) fn plan_close(
+    rng: &mut StdRng,
+    kinds: &[Kind],
+    nodes: usize,
+    work: Duration,
+) -> Vec<Fault> {
+    let mut faults: Vec<Fault> = Vec::new();
+    let mut at = FIRST;
+    while !kinds.is_empty() {
+        at += Duration::from_millis(rng.random_range(100..1500));
+        let kind = *pick(rng, kinds);
+        let mut lasts = Duration::from_millis(rng.random_range(200..2500));
+        if kind == Kind::Stop {
+            lasts += STOP_LASTS;
+        }
+        if at + lasts > work {
+            break;
+        }
+        let node = rng.random_range(0..nodes);
+        faults.push(Fault {
+            at,
+            lasts,
+            kind,
+            node,
+            other: (node + rng.random_range(1..nodes.max(2))) % nodes,
+            which: rng.random(),
+        });
+        if rng.random_bool(0.8) {
+            at += lasts;
+        }
+    }
+    faults
+}
+
+/// Adds an upgrade of each node to a plan, one after the other in some order.
+pub(crate) fn plan_upgrades(
+    rng: &mut StdRng,
+    faults: &mut Vec<Fault>,
+    nodes: usize,
+    work: Duration,
+) {
+    let each = work.saturating_sub(FIRST + STOP_LASTS) / u32::try_from(nodes).unwrap_or(u32::MAX);
+    let mut order: Vec<usize> = (0..nodes).collect();
+    order.shuffle(rng);
+    for (place, node) in (0u32..).zip(order) {
+        let fault = Fault {
+            at: FIRST + each * place + each.mul_f64(rng.random_range(0.0..0.7)),
+            lasts: STOP_LASTS + each.mul_f64(rng.random_range(0.0..0.3)),
+            kind: Kind::Upgrade,
+            node,
+            other: node,
+            which: rng.random(),
+        };
+        let place = faults.partition_point(|other| other.at <= fault.at);
+        faults.insert(place, fault);
+    }
+}
+
+/// Adds a fault of one kind to a plan, at some time. False if there is no time for it.
+pub(crate) fn plan_one(
+    rng: &mut StdRng,
+    faults: &mut Vec<Fault>,
+    kind: Kind,
+    nodes: usize,
+    work: Duration,
+) -> bool {
+    let mut lasts = Duration::from_millis(rng.random_range(100..6000));
+    if kind == Kind::OlderDisk {
+        lasts += NOTICED;
+    }
+    let latest = work.saturating_sub(lasts + FIRST);
+    let at = FIRST + latest.mul_f64(rng.random_range(0.0..1.0));
+    let node = rng.random_range(0..nodes);
+    let fault = Fault {
+        at,
+        lasts,
+        kind,
+        node,
+        other: node,
+        which: rng.random(),
+    };
+    let near = |other: &Fault| other.kind == Kind::Jump && other.at.abs_diff(at) < LEAPS_APART;
+    if latest.is_zero() || (kind == Kind::Jump && faults.iter().any(near)) {
+        return false;
+    }
+    let place = faults.partition_point(|fault| fault.at <= at);
+    faults.insert(place, fault);
+    true
+}
