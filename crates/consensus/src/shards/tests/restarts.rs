@@ -73,6 +73,7 @@ async fn who_lacks_purged_entries_gets_a_view() {
     for n in 0..20 {
         world.propose(&format!("{n} {}", "x".repeat(50_000))).await;
     }
+    world.equal(&world.running()).await;
     let (leader, _) = world.leader().await;
     let last = world.seen(leader).last.unwrap();
     for node in world.running() {
