@@ -217,7 +217,7 @@ mod tests {
             assert!(
                 matches!(
                     workload.parse().unwrap(),
-                    Command::Load(_) | Command::Declare(_)
+                    Command::Load(_) | Command::Declare(_) | Command::Rules(_) | Command::Calls(_)
                 ),
                 "{workload:?}"
             );
