@@ -16,6 +16,9 @@ use warren_model::NodeId;
 
 /// How often free disk space is looked at.
 const LOOK_AT_DISK: Duration = Duration::from_millis(500);
+/// No node's process is smaller. RabbitMQ's watermark bounds the whole process, so its users set a
+/// tiny one to block publishers: here that counts as 0.
+const PROCESS_BYTES_MIN: u64 = 16 << 20;
 
 /// An amount of memory or disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -31,7 +34,7 @@ pub enum Amount {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewWatermarks {
-    /// Publishers are blocked when messages take so much memory; with 0, at once.
+    /// Publishers are blocked when messages take so much memory; below 16 MiB, at once.
     pub memory: Option<Amount>,
     /// Publishers are blocked when less is free on the disk.
     pub disk_free: Option<Amount>,
@@ -109,13 +112,12 @@ pub(crate) fn set(node: &Arc<Node>, new: NewWatermarks) {
         Amount::OfMemory(times) => (node.settings().memory_bytes as f64 * times) as u64,
     };
     let marks = &node.watermarks;
-    for (limit, new) in [
-        (&marks.memory_limit, new.memory),
-        (&marks.disk_free_limit, new.disk_free),
-    ] {
-        if let Some(amount) = new {
-            limit.store(bytes(amount), SeqCst);
-        }
+    if let Some(limit) = new.memory.map(bytes) {
+        let limit = if limit < PROCESS_BYTES_MIN { 0 } else { limit };
+        marks.memory_limit.store(limit, SeqCst);
+    }
+    if let Some(limit) = new.disk_free.map(bytes) {
+        marks.disk_free_limit.store(limit, SeqCst);
     }
     let (memory, disk_free) = (marks.memory_limit(), marks.disk_free_limit());
     tracing::info!(
