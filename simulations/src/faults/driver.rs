@@ -5,6 +5,8 @@ use crate::cluster::{Cluster, Order};
 use crate::options::node_name;
 use crate::oracle::Oracle;
 use crate::run::CLIENTS;
+use rand::Rng;
+use rand::rngs::StdRng;
 use std::time::Duration;
 
 /// On a bad link, how often a packet is lost together with all that are under way.
