@@ -8,7 +8,7 @@ USAGE = 64
 
 
 @pytest.mark.parametrize("command, tight, usual, alarm, reason", [
-    ("set_vm_memory_high_watermark", ["0"], "0.6", "mem_alarm", "low on memory"),
+    ("set_vm_memory_high_watermark", ["absolute", "2MB"], "0.6", "mem_alarm", "low on memory"),
     ("set_disk_free_limit", ["mem_relative", "1e6"], "50MB", "disk_free_alarm", "low on disk"),
 ])
 def test_a_limit_of_one_node_blocks_publishers_of_all_until_it_is_taken_back(cluster, eventually, command, tight, usual, alarm, reason):
