@@ -3,6 +3,9 @@
 All of it happens on a throwaway copy of this machine: an overlay in the test's folder, with mounts and a loopback network of
 its own. systemd does not run there. The tests run the unit's command line as the unit's user, and a stand-in notes what the
 package's scripts ask of systemd.
+
+`WARREN_DEBIAN` names a folder to copy instead. This makes a clean one, in 80 seconds:
+`debootstrap --variant=minbase --include=procps bookworm FOLDER`.
 """
 
 import io
@@ -20,12 +23,13 @@ pytestmark = pytest.mark.timeout(480)
 
 RELEASE = Path(__file__).resolve().parents[3] / "target/release"
 XTASK, WARREN = os.environ.get("WARREN_XTASK", RELEASE / "xtask"), Path(os.environ.get("WARREN_BIN", RELEASE / "warren"))
+DEBIAN = Path(os.environ.get("WARREN_DEBIAN", "/")).resolve()
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive"}
 # Without lists of packages apt is quick, and fetches nothing.
 APT = "apt-get -y -o Dir::Etc::SourceList=/dev/null -o Dir::Etc::SourceParts=/dev/null"
 COPY = """
 mount -t tmpfs tmpfs "$1"; cd "$1"; mkdir upper work root
-mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root
+mount -t overlay overlay -o lowerdir="$3",upperdir=upper,workdir=work root
 mount -t tmpfs tmpfs root/run; mount -t tmpfs tmpfs root/dev; mount -t proc proc root/proc
 for device in null urandom; do touch root/dev/$device; mount --bind /dev/$device root/dev/$device; done
 cp -r "$2" root/run/dist
@@ -90,7 +94,8 @@ def machine(tmp_path, dist):
     unshare = ["unshare", "--mount", "--net"]
     if subprocess.run([*unshare, "true"], capture_output=True).returncode:
         pytest.skip("a copy of the machine takes root's right to mount")
-    with subprocess.Popen([*unshare, "sh", "-ec", COPY, "sh", tmp_path, dist], env=ENVIRONMENT, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+    command = [*unshare, "sh", "-ec", COPY, "sh", tmp_path, dist, DEBIAN]
+    with subprocess.Popen(command, env=ENVIRONMENT, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout.readline() == b"ready\n"
         machine = Machine(holder)
         try:
