@@ -11,9 +11,20 @@ from amqp import Connection
 from load import Consumer, Producer, accounts, drained
 from release import FOLDER, nodes_of
 from stored import fill, look, lost
-from targets import eventually
+from targets import Target, eventually
 
 RELEASES = sorted(path.parent for path in FOLDER.glob("*/stored.json"))
+# So many that some keep their leader while the level rises.
+BACKLOGS = [f"backlog{number}" for number in range(8)]
+
+
+def append(cluster: Target, body: bytes) -> None:
+    with Connection(cluster.amqp(1)) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        for queue in BACKLOGS:
+            channel.queue_declare(queue, arguments={"x-queue-type": "quorum"})
+            assert channel.routed("", queue, body)
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
@@ -27,6 +38,7 @@ def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -
         stored = look(cluster)
         with Connection(cluster.amqp(1)) as connection:
             connection.channel().queue_declare("load")
+        append(cluster, b"before")
         addresses = [cluster.amqp(node) for node in cluster.all()]
         producers = [Producer(address, "load", pause_s=0.002, prefix=f"p{number}-") for number, address in enumerate(addresses)]
         consumers = [Consumer(address, "load") for address in addresses]
@@ -42,6 +54,10 @@ def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -
         drained(producers, consumers)
         accounts(producers, consumers, lived=False)
         eventually(lambda: cluster.view(1)["level"] > before, 20, "the cluster knows what is new")
+        append(cluster, b"after")
         with Connection(cluster.amqp(1)) as connection:
-            connection.channel().queue_delete("load")
+            channel = connection.channel()
+            assert [channel.bodies(queue) for queue in BACKLOGS] == [[b"before", b"after"]] * len(BACKLOGS)
+            for queue in ("load", *BACKLOGS):
+                channel.queue_delete(queue)
         assert lost(stored, look(cluster)) == []

@@ -85,12 +85,15 @@ const QUORUM_PRIORITY: u8 = 4;
 const QUORUM_PRIORITY_MAX: u8 = 31;
 
 impl Rules {
-    /// The priority that a message with this property has in the queue.
+    /// The priority that a message with this property has in the queue, counted from that of one
+    /// without it. So messages that came before the queue had its rules stay in line with later ones.
     #[inline]
-    pub fn priority(&self, property: Option<u8>) -> u8 {
+    pub fn priority(&self, property: Option<u8>) -> i16 {
         match (self.quorum, self.priority_max) {
-            (true, _) => property.unwrap_or(QUORUM_PRIORITY).min(QUORUM_PRIORITY_MAX),
-            (false, Some(max)) => property.unwrap_or(0).min(max),
+            (true, _) => property.map_or(0, |own| {
+                i16::from(own.min(QUORUM_PRIORITY_MAX)) - i16::from(QUORUM_PRIORITY)
+            }),
+            (false, Some(max)) => property.unwrap_or(0).min(max).into(),
             (false, None) => 0,
         }
     }

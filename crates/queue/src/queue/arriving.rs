@@ -144,11 +144,8 @@ impl Queue {
         if keeps {
             self.records.push(position, record);
         }
-        self.ready.insert(
-            priority.into(),
-            position..self.next,
-            seen.head.body_bytes.into(),
-        );
+        self.ready
+            .insert(priority, position..self.next, seen.head.body_bytes.into());
         self.watch_deadline(&seen);
         if self.consumers.any_waits_for_leave() && self.delivers() {
             self.consumers.ask(context);

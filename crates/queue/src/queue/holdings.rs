@@ -14,7 +14,7 @@ pub(super) struct Holding {
     pub(super) position: u64,
     pub(super) since_ms: u64,
     pub(super) body_bytes: u32,
-    pub(super) priority: u8,
+    pub(super) priority: i16,
 }
 
 #[derive(Debug, Default)]

@@ -228,19 +228,19 @@ impl Queue {
 
     /// A message's priority in this queue.
     #[inline]
-    fn priority(&mut self, property: Option<u8>) -> u8 {
+    fn priority(&mut self, property: Option<u8>) -> i16 {
         let priority = self.rules.priority(property);
-        self.has_priorities |= property.is_some() && priority != self.rules.priority(None);
+        self.has_priorities |= priority != 0;
         priority
     }
 
     /// Where a message with this mark lines up. Without priorities its position puts a message
     /// that came back in front already, and in order with those that a lost leader delivered.
-    fn rank(&self, priority: u8, mark: &Mark) -> Rank {
+    fn rank(&self, priority: i16, mark: &Mark) -> Rank {
         if self.rules.quorum && self.has_priorities && mark.returns > 0 {
             RETURNED
         } else {
-            priority.into()
+            priority
         }
     }
 

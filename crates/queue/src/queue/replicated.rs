@@ -61,7 +61,7 @@ impl Queue {
         let mut marks = index.marks().keys().copied().peekable();
         for extent in index.extents_from(0) {
             extent.each_run(|mut run, property| {
-                let rank = queue.priority(property).into();
+                let rank = queue.priority(property);
                 while !run.is_empty() {
                     let until = marks.next_if(|marked| *marked < run.end).unwrap_or(run.end);
                     if run.start < until {

@@ -122,7 +122,7 @@ impl Queue {
     }
 
     /// A marked message is ready.
-    pub(super) fn line_up(&mut self, position: u64, priority: u8, body_bytes: u32, mark: Mark) {
+    pub(super) fn line_up(&mut self, position: u64, priority: i16, body_bytes: u32, mark: Mark) {
         let (rank, bytes) = (self.rank(priority, &mark), body_bytes.into());
         self.marks.insert(position, mark);
         if mark.state == State::Delayed {

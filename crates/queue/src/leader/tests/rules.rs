@@ -379,3 +379,16 @@ fn a_replicated_queue_that_nobody_reads_takes_no_memory_for_its_messages() {
         (0, 1000)
     );
 }
+
+#[test]
+fn a_quorum_queue_keeps_its_order_when_the_upgrade_gives_it_priorities() {
+    let mut rig = Rig::replicated(Rules::default());
+    rig.now.has_rules = false;
+    rig.publish([plain(1), plain(2)]);
+    let first = rig.get().unwrap();
+    rig.now.has_rules = true;
+    rig.set_rules(quorum());
+    rig.publish([plain(3)]);
+    rig.settle(&first, Settlement::Requeue);
+    assert_eq!(rig.ready(), [1, 2, 3]);
+}
