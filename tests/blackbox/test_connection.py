@@ -93,6 +93,15 @@ def test_a25_unknown_mechanism(nodes, target):
         connection.expect_close(503)
 
 
+def test_an_unknown_mechanism_stands_in_the_log(tmp_path):
+    with own_cluster(tmp_path, size=1) as cluster:
+        connection = Connection(cluster.amqp(1), handshake=False)
+        connection.send_raw(wire.PROTOCOL_HEADER)
+        connection.send(0, "connection.start-ok", mechanism="NONSENSE", locale="en_US")
+        eventually(lambda: "mechanism 'NONSENSE'" in cluster.nodes[0].log, 5, "the refusal is in the log")
+        connection.drop()
+
+
 LATER = {"consumer_priorities"}  # not announced before they work
 
 

@@ -332,11 +332,24 @@ pub(crate) async fn none() -> Json<Value> {
     Json(json!([]))
 }
 
-/// Refuses to enable a feature flag, as RabbitMQ does with one that it does not know.
-pub(crate) async fn enable_flag(Names(name): Names<String>) -> Error {
-    Error::bad_request(format!(
+/// RabbitMQ's feature flags for what Warren always has. Scripts enable them.
+const ALWAYS_ON: [&str; 6] = [
+    "direct_exchange_routing_v2",
+    "implicit_default_bindings",
+    "maintenance_mode_status",
+    "quorum_queue",
+    "user_limits",
+    "virtual_host_metadata",
+];
+
+/// Refuses any other feature flag, as RabbitMQ does with one that it does not know.
+pub(crate) async fn enable_flag(Names(name): Names<String>) -> Result<StatusCode, Error> {
+    if ALWAYS_ON.contains(&name.as_str()) {
+        return Ok(StatusCode::NO_CONTENT);
+    }
+    Err(Error::bad_request(format!(
         "feature flag '{name}' is not supported: there are none here, and what all nodes understand is used by itself"
-    ))
+    )))
 }
 
 /// RabbitMQ forgets the statistics of a node or of all here. Ours are asked for when somebody looks, so that none are kept that could be forgotten.

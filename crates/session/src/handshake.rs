@@ -80,10 +80,9 @@ impl Session {
                 return Ok(());
             }
             _ => {
-                let text = format!(
-                    "COMMAND_INVALID - unknown authentication mechanism '{}'",
-                    m.mechanism
-                );
+                let why = format!("unknown authentication mechanism '{}'", m.mechanism);
+                let text = format!("COMMAND_INVALID - {why}");
+                (self.login_verdict, self.refused_login) = (Some(false), Some(why));
                 return Err(Fault::Connection(COMMAND_INVALID, text));
             }
         };

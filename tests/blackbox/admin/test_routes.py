@@ -184,7 +184,7 @@ def test_routes_that_stand_for_something_else_here(cluster, eventually):
     assert refused.status == 400 and "queue_pattern" in refused.json["reason"] and draining()
     assert node.ask("POST", "queues/quorum/replicas/on/node3/grow", grow).status == 204 and not draining()
     for method, path, status in (("DELETE", "reset", 204), ("DELETE", "reset/node2", 204), ("DELETE", "reset/none", 404), ("PUT", "feature-flags/x/enable", 400),
-                                 ("GET", "healthchecks/node/none", 404), ("DELETE", "queues/quorum/replicas/on/none/shrink", 404)):
+                                 ("PUT", "feature-flags/quorum_queue/enable", 204), ("GET", "healthchecks/node/none", 404), ("DELETE", "queues/quorum/replicas/on/none/shrink", 404)):
         assert node.ask(method, path).status == status, path
 
     def ageless(path):

@@ -200,7 +200,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get("/api/nodes/{node}/memory/relative", Monitor, "How much memory a node takes, in percent", One("Memory")),
     get("/api/extensions", User, "Extensions of the web page, of which there are none", Array("Nothing")),
     get("/api/feature-flags", User, "Feature flags, of which there are none", Array("Nothing")),
-    enable("/api/feature-flags/{name}/enable", Administrator, "Refused: there are no feature flags"),
+    enable("/api/feature-flags/{name}/enable", Administrator, "Succeeds for a feature that is always on, such as quorum_queue, and refuses others"),
     get("/api/deprecated-features", User, "Deprecated features, of which there are none", Array("Nothing")),
     get("/api/deprecated-features/used", User, "Deprecated features that are used, of which there are none", Array("Nothing")),
     delete("/api/reset", Administrator, "Forgets statistics, of which none are kept: changes nothing"),
