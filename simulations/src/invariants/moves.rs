@@ -70,10 +70,13 @@ impl Moves {
             return Ok(());
         };
         let is_followed = |at: &Duration| *at + FOLLOWED >= now;
+        // It may be marked down by now, so that another is preferred.
+        let failed_as_next =
+            |(next, at): (&NodeId, &Duration)| *at >= last && had_fault(*next, last);
         let may_move = known.preferred.get(&leader).is_some_and(is_followed)
             || known.placed.as_ref().is_some_and(is_followed)
             || had_fault(before, last)
-            || preferred.is_some_and(|next| next != before && had_fault(next, last));
+            || known.preferred.iter().any(failed_as_next);
         if may_move {
             return Ok(());
         }
@@ -111,6 +114,16 @@ mod tests {
         moves.check(at(2), 1, seen(B, B), sound).unwrap();
         moves.check(at(3), 0, seen(A, A), sound).unwrap();
         assert!(moves.check(at(4), 0, seen(B, A), sound).is_err());
+    }
+
+    #[test]
+    fn a_hand_over_to_a_node_that_stops_just_then_excuses_one_move() {
+        let mut moves = Moves::default();
+        let stopped = |node, _| node == A;
+        moves.check(at(1), 0, seen(B, A), stopped).unwrap();
+        moves.check(at(2), 0, seen(C, B), stopped).unwrap();
+        moves.check(at(3), 0, seen(B, B), stopped).unwrap();
+        assert!(moves.check(at(4), 0, seen(C, B), stopped).is_err());
     }
 
     #[test]
