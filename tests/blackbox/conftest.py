@@ -25,6 +25,9 @@ from amqp import Channel, Connection
 from restarts import Restarts
 from targets import Api, ApiError, Target, eventually
 
+#: Long tests that run on the second cluster in both ways, so that the two are done at about the same time.
+EVENING_OUT = {"test_equal_nodes.py", "test_hash_stability.py", "test_restart_orders.py"}
+
 _count = itertools.count(1)
 _restarted = pytest.StashKey[int]()
 
@@ -62,6 +65,8 @@ def part_of(item: pytest.Item) -> str:
         return marked[0]
     if "target" in item.fixturenames:
         parameters = item.callspec.params if hasattr(item, "callspec") else {}
+        if item.path.name in EVENING_OUT:
+            return "one"
         # Where tests have a network of their own, clients cannot be fetched to be built.
         return "one" if parameters.get("nodes") == "one" and "build" not in item.fixturenames else "shared"
     return "admin" if item.path.parent.name == "admin" else "own"
