@@ -318,7 +318,7 @@ impl<'a> Run<'a> {
     /// Writes down each node's links: what waits on one that is stuck, for example.
     fn note_links(&self) {
         for (number, node) in self.oracle.running() {
-            for link in node.links() {
+            for link in node.operators().links() {
                 self.oracle
                     .note(&node_name(number), format_args!("{link:?}"));
             }
@@ -346,9 +346,9 @@ impl<'a> Run<'a> {
             );
             let verdict = space.check(&node_name(number), used);
             self.oracle.judge(Space::NAME, verdict);
-            let links = node.links();
+            let links = node.operators().links();
             let memory = Memory {
-                queued_bytes: node.queued_bytes(),
+                queued_bytes: node.alarms().queued_bytes(),
                 link_bytes: links.iter().map(|link| link.queued_bytes as u64).sum(),
                 kept_bytes,
             };

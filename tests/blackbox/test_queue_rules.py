@@ -1,5 +1,6 @@
 """Queues do what their arguments and policies say: times, lengths, dead letters, priorities, delivery limits, consumers' terms."""
 
+import contextlib
 import time
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 from amqp import Connection, refused
 from helpers import missing
 from own import own_cluster
-from targets import eventually
+from targets import ApiError, eventually
 
 PATIENCE_S = 20
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -194,3 +195,57 @@ def test_deadlines_counts_places_and_pauses_outlive_all_nodes(tmp_path):
             assert deaths(awaited(ch, "dead", 1)) == [(b"expires", "expired")]
             assert [(got.body, got.headers.get("x-delivery-count")) for got in ch.drain("q")] == [(b"failed", 1), (b"high", None), (b"low", None)]
             assert (ch.get("paused"), ch.exists("paused").message_count) == (None, 1)
+
+
+@pytest.mark.parametrize("way", ["published", "dead_lettered"])
+def test_only_queues_behind_a_delaying_exchange_get_a_message_late(nodes, way):
+    ch = declared(nodes, {"x-message-ttl": 0, "x-dead-letter-exchange": "front"})
+    ch.exchange_declare("front", "fanout")
+    ch.exchange_declare("slow", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+    ch.exchange_bind("slow", "front")
+    for queue, exchange in [("early", "front"), ("early", "slow"), ("late", "slow")]:
+        ch.queue_declare(queue)
+        ch.queue_bind(queue, exchange)
+    began = time.monotonic()
+    ch.publish_confirmed("front" if way == "published" else "", "q", b"m", headers={"x-delay": 300})
+    assert [awaited(ch, queue, 1)[0].headers["x-delay"] for queue in ("early", "late")] == [300, -300]
+    assert time.monotonic() - began >= 0.3 and ch.get("early") is None
+
+
+def test_times_run_on_when_leaders_change(tmp_path):
+    """No leader lasts for as long as the times, so they would never end if each began anew."""
+    with own_cluster(tmp_path) as cluster, Connection(cluster.amqp(1), timeout=PATIENCE_S) as connection:
+        ch, api = connection.channel(), cluster.api(1)
+        ch.queue_declare("unused", arguments={"x-expires": 4000})
+        ch.queue_declare("q", arguments={"x-consumer-timeout": 4000})
+        began = time.monotonic()
+        ch.publish("", "q", b"m")
+        ch.consume("q")
+        for turn in range(20):
+            for queue in ("q", "unused"):
+                with contextlib.suppress(ApiError):  # One of them is to go.
+                    api.put("queues", "quorum", "/", queue, "leader", body={"node": f"node{2 + turn % 2}"})
+            connection.pump_for(2)
+            left = [(queue["name"], queue.get("messages_ready")) for queue in api.get("queues")]
+            if left == [("q", 1)]:
+                break
+        assert left == [("q", 1)] and time.monotonic() - began >= 4
+        assert api.get("queues", "/", "q")["node"] == f"node{2 + turn % 2}", "leaders have changed"
+        ch.wait("basic.cancel")
+
+
+def test_the_message_of_a_lost_node_waits_and_the_log_says_why(tmp_path, monkeypatch):
+    monkeypatch.setenv("RUST_LOG", "info,warren::messages=trace")
+    with own_cluster(tmp_path) as cluster, Connection(cluster.amqp(1), timeout=PATIENCE_S) as connection:
+        ch, api = connection.channel(), cluster.api(1)
+        ch.queue_declare("q", arguments={"x-consumer-disconnected-timeout": 600_000, **QUORUM})
+        api.put("queues", "quorum", "/", "q", "leader", body={"node": "node1"})
+        eventually(lambda: api.get("queues", "/", "q")["node"] == "node1", PATIENCE_S, "node1 leads")
+        ch.publish("", "q", b"m")
+        holder = Connection(cluster.amqp(2)).channel()
+        holder.consume("q")
+        holder.deliveries(1, PATIENCE_S)
+        cluster.kill(2)
+        holder.connection.drop()
+        eventually(lambda: 'queue="q" position=1 count=1 cause=NodeLost' in cluster.nodes[2].log, PATIENCE_S, "a follower tells the cause")
+        assert (ch.get("q"), api.get("queues", "/", "q")["messages_delayed"]) == (None, 1)

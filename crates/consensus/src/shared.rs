@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use warren_model::{Command, Outcome};
+use warren_model::{Command, Level, Outcome};
 use warren_routing::{Applied, Table};
 
 /// Changed records that are told apart; with more of them, all count as changed.
@@ -19,6 +19,7 @@ const RECENT_MAX: usize = 4096;
 pub struct SharedTable {
     table: RwLock<Table>,
     version: AtomicU64,
+    level: AtomicU8,
     recent: Mutex<RecentChanges>,
 }
 
@@ -76,6 +77,7 @@ impl SharedTable {
         let mut recent = RecentChanges::default();
         recent.change_any(table.index());
         Self {
+            level: AtomicU8::new(table.level().0),
             table: RwLock::new(table),
             version,
             recent: Mutex::new(recent),
@@ -88,6 +90,12 @@ impl SharedTable {
         self.version.load(Ordering::Acquire)
     }
 
+    /// The cluster's level, without a lock.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        Level(self.level.load(Ordering::Acquire))
+    }
+
     /// The table, locked against changes: hold it for as short as can be.
     pub fn read(&self) -> RwLockReadGuard<'_, Table> {
         self.table.read()
@@ -97,6 +105,7 @@ impl SharedTable {
     pub(crate) fn write<R>(&self, change: impl FnOnce(&mut RwLockWriteGuard<'_, Table>) -> R) -> R {
         let mut table = self.table.write();
         let result = change(&mut table);
+        self.level.store(table.level().0, Ordering::Release);
         self.version.store(table.index(), Ordering::Release);
         result
     }

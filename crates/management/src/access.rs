@@ -200,7 +200,7 @@ impl Login {
 /// The user and password that a request has, or that its token stands for.
 async fn shown(node: &Arc<Node>, headers: &HeaderMap) -> Result<(Vec<u8>, Vec<u8>), Error> {
     match session::ticket(headers) {
-        Some(ticket) => Ok(node.redeem_ticket(&ticket, PEERS_DEADLINE).await?),
+        Some(ticket) => Ok(node.access().redeem_ticket(&ticket, PEERS_DEADLINE).await?),
         None => credentials(headers).ok_or_else(|| Error::not_authorised("Login failed")),
     }
 }
@@ -222,7 +222,11 @@ fn login(request: &Request, user: Vec<u8>, password: Vec<u8>) -> Login {
 
 /// What the node says of the login; an error if it has no time for it.
 async fn verdict(node: &Arc<Node>, login: &Login) -> Result<Result<(), String>, Error> {
-    let mut verdict = pin!(node.authenticate(&login.user, &login.password, login.peer.ip()));
+    let mut verdict = pin!(node.access().authenticate(
+        &login.user,
+        &login.password,
+        login.peer.ip()
+    ));
     // Most are known, and have it at once.
     if let Some(verdict) = verdict.as_mut().now_or_never() {
         return Ok(verdict);
@@ -242,7 +246,7 @@ async fn identify(node: &Arc<Node>, login: Login) -> Result<(Access, Login), Err
     let is_founded = node.metadata().table().read().cluster().is_some();
     let verdict = verdict(node, &login).await?;
     if let Err(why) = verdict {
-        node.count_login(LoginOver::Http, false);
+        node.access().count_login(LoginOver::Http, false);
         if !is_founded {
             // Nobody could log in, whatever the password: the node has just been started.
             return Err(Error::unavailable(
@@ -262,7 +266,7 @@ async fn identify(node: &Arc<Node>, login: Login) -> Result<(Access, Login), Err
         .map_or_else(Vec::new, |user| user.tags.clone());
     let access = Access { name, tags };
     let is_let_in = access.has_any(&LET_IN);
-    node.count_login(LoginOver::Http, is_let_in);
+    node.access().count_login(LoginOver::Http, is_let_in);
     if !is_let_in {
         let why = "Not management user";
         audit::login_refused(&login.who(), why);

@@ -254,7 +254,7 @@ impl Client {
     }
 
     fn late(&self, what: &str) -> Error {
-        let why = if self.node.alarm() {
+        let why = if self.node.alarms().alarm() {
             "publishers are blocked: a node is low on memory or disk"
         } else {
             "the queue's owner may be out of reach"

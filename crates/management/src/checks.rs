@@ -49,7 +49,7 @@ fn check(passed: bool, reason: &str) -> Response {
 
 /// Whether publishers are blocked anywhere in the cluster.
 pub(crate) async fn alarms(State(node): Shared) -> Response {
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let mut alarms: Vec<Value> = Vec::new();
     for (id, process) in &observed.answers {
@@ -67,7 +67,7 @@ pub(crate) async fn alarms(State(node): Shared) -> Response {
 
 /// Whether publishers are blocked on this node.
 pub(crate) async fn local_alarms(State(node): Shared) -> Response {
-    let low = node.low();
+    let low = node.alarms().low();
     let alarms = described(node.name(), low.memory, low.disk);
     if alarms.is_empty() {
         return ok();
@@ -214,7 +214,7 @@ pub(crate) async fn virtual_hosts(State(node): Shared) -> Response {
 
 /// Whether as many nodes are up as the cluster is founded with, by this node's configuration.
 pub(crate) async fn target_size(State(node): Shared) -> Response {
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let is_up = |n: &&NodeRecord| n.up && observed.has_answered(n.id);
     let (online, target) = (
@@ -230,7 +230,7 @@ pub(crate) async fn target_size(State(node): Shared) -> Response {
 
 /// RabbitMQ's old check of this node, in one: that it serves, and that there is no alarm.
 pub(crate) async fn node_health(State(node): Shared) -> Response {
-    is_well(Some(&node.process()))
+    is_well(Some(&node.operators().process()))
 }
 
 /// The same of any node.
@@ -238,7 +238,7 @@ pub(crate) async fn health_of_node(
     State(node): Shared,
     Names(name): Names<String>,
 ) -> Result<Response, Error> {
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let id = named(&node.metadata().table().read(), &name)?.id;
     Ok(is_well(observed.of(id)))
 }
@@ -292,7 +292,10 @@ pub(crate) async fn aliveness(
     Names(vhost): Names<String>,
 ) -> Result<Json<Value>, Error> {
     let mut client = Client::open(&node, &login, &vhost).await?;
-    if !node.may_send_through(&access.name, &vhost, ALIVENESS_QUEUE) {
+    if !node
+        .access()
+        .may_send_through(&access.name, &vhost, ALIVENESS_QUEUE)
+    {
         client.close().await;
         return Ok(Json(json!({"status": "ok"})));
     }

@@ -41,7 +41,7 @@ async fn seen(
     detail: Detail,
     only: impl Fn(&ConnectionInfo) -> bool,
 ) -> (Vec<Seen>, HeaderMap) {
-    let observed = node.connections(detail, PEERS_DEADLINE).await;
+    let observed = node.operators().connections(detail, PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let name_of = |id: NodeId| table.node(id).map_or(String::new(), |n| n.name.clone());
     let mut all = Vec::new();
@@ -119,7 +119,7 @@ async fn named(
 ) -> Result<Seen, Error> {
     let name = &in_path(name);
     // Whose it is decides who may see it, so that one who may not learns that, and not that there is none.
-    let observed = node.connections(detail, PEERS_DEADLINE).await;
+    let observed = node.operators().connections(detail, PEERS_DEADLINE).await;
     let found = observed.answers.into_iter().find_map(|(id, infos)| {
         let info = infos.into_iter().find(|info| info.name == *name)?;
         Some((id, info))
@@ -187,6 +187,7 @@ fn reason(headers: &HeaderMap) -> String {
 
 async fn close_one(node: &Arc<Node>, seen: &Seen, reason: &str) -> Result<(), Error> {
     let closed = node
+        .operators()
         .close_connection(&who(), seen.node, &seen.info, reason, PEERS_DEADLINE)
         .await;
     match closed {
@@ -296,7 +297,10 @@ pub(crate) async fn consumers_of_vhost(
 
 /// The consumers of a queue: whoever sees the queue sees them.
 pub(crate) async fn consumers_of_queue(node: &Arc<Node>, queue: QueueId) -> Vec<Value> {
-    let observed = node.connections(Detail::Consumers, PEERS_DEADLINE).await;
+    let observed = node
+        .operators()
+        .connections(Detail::Consumers, PEERS_DEADLINE)
+        .await;
     let table = node.metadata().table().read();
     let mut rows = Vec::new();
     for (id, infos) in observed.answers {

@@ -23,7 +23,7 @@ const OF_ADMINISTRATORS: [&str; 6] = [
 /// Compares the tables of all nodes. A definition that two nodes have in two forms stands there
 /// twice; one that the user may not see elsewhere is not shown.
 pub(crate) async fn diff(State(node): Shared, Extension(access): Extension<Access>) -> Json<Value> {
-    let diff = node.table_diff(PEERS_DEADLINE).await;
+    let diff = node.operators().table_diff(PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let mut said: Vec<_> = diff.nodes.iter().collect();
     said.sort_by_key(|(id, _)| name(&table, **id));

@@ -31,7 +31,7 @@ type Answer = Result<(HeaderMap, Json<Value>), Error>;
 /// What was published to all exchanges, or to one.
 async fn stats(node: &Arc<Node>, only: Option<(&str, &str)>) -> (Stats, HeaderMap) {
     let only = only.map(|(vhost, name)| (vhost.to_owned(), name.to_owned()));
-    let (stats, silent) = node.exchange_stats(only, PEERS_DEADLINE).await;
+    let (stats, silent) = node.operators().exchange_stats(only, PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let names = silent.into_iter().filter_map(|id| table.node(id));
     let headers = connections::silent(names.map(|node| node.name.clone()));

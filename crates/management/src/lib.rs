@@ -101,11 +101,11 @@ async fn change(node: &Node, command: Command) -> Result<Outcome, Error> {
 
 /// Changes exchanges, queues or bindings for a user: what its permissions allow, as over AMQP.
 async fn change_for(
-    node: &Node,
+    node: &Arc<Node>,
     access: &access::Access,
     command: Command,
 ) -> Result<Outcome, Error> {
-    node.check_change(&access.name, &command)?;
+    node.access().check_change(&access.name, &command)?;
     change(node, command).await
 }
 

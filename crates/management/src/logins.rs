@@ -16,7 +16,7 @@ pub(crate) async fn attempts(
     Names(name): Names<String>,
 ) -> Result<Json<Value>, Error> {
     let id = id_of(&node, &name)?;
-    let counted = node.logins_at(id, PEERS_DEADLINE).await;
+    let counted = node.access().logins_at(id, PEERS_DEADLINE).await;
     let counted = counted.ok_or_else(|| silent(&name))?;
     let rows = counted.iter().map(|(protocol, count)| {
         json!({
@@ -44,7 +44,7 @@ pub(crate) async fn forget(
     Names(name): Names<String>,
 ) -> Result<StatusCode, Error> {
     let id = id_of(&node, &name)?;
-    let done = node.forget_logins_at(id, PEERS_DEADLINE).await;
+    let done = node.access().forget_logins_at(id, PEERS_DEADLINE).await;
     done.ok_or_else(|| silent(&name))?;
     Ok(StatusCode::NO_CONTENT)
 }

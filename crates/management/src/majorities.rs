@@ -27,8 +27,8 @@ pub(crate) async fn critical(
 ) -> Result<Response, Error> {
     // The table says where replicas are to be, and only leaders know which have come there. Both at once: each may wait for a node that hangs.
     let (observed, in_need) = tokio::join!(
-        node.processes(PEERS_DEADLINE),
-        node.shards_in_need_of(node.id())
+        node.operators().processes(PEERS_DEADLINE),
+        node.placement().shards_in_need_of(node.id())
     );
     let status = node.metadata().status();
     if status.members.len() <= 1 {
@@ -76,7 +76,7 @@ pub(crate) async fn leaders(
     let pattern = Pattern::new(pattern).map_err(|error| {
         Error::bad_request(format!("pattern is no regular expression: {error}"))
     })?;
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let (without, vhosts, known): (BTreeSet<ShardId>, _, _) = {
         let table = node.metadata().table().read();
         let vhosts = match names.get("vhost") {

@@ -162,7 +162,7 @@ pub(crate) async fn settle(node: &Arc<Node>) {
 pub(crate) async fn settle_of(node: &Arc<Node>, concerned: impl Fn(NodeId) -> bool) -> bool {
     let until = Instant::now() + CHANGE_DEADLINE;
     while Instant::now() < until {
-        let observed = node.processes(PEERS_DEADLINE).await;
+        let observed = node.operators().processes(PEERS_DEADLINE).await;
         let is_final = {
             let table = node.metadata().table().read();
             table
@@ -253,7 +253,7 @@ pub(crate) async fn forget(
         known.id
     };
     // One that nobody leads may need it although it is placed elsewhere by now.
-    let mut at_risk = node.shards_in_need_of(id).await.without_leader;
+    let mut at_risk = node.placement().shards_in_need_of(id).await.without_leader;
     at_risk.extend(without_majority(
         &node.metadata().table().read(),
         id,

@@ -128,7 +128,7 @@ pub(crate) async fn aggregated(State(node): Shared) -> Response {
     let mut out = Exposition::default();
     identity(&mut out, &node, "aggregated");
     clients(&mut out, &node).await;
-    queues(&mut out, &node.own_queue_counts().await);
+    queues(&mut out, &node.operators().own_queue_counts().await);
     table(&mut out, &node);
     group(&mut out, &node);
     commits(&mut out, &node);
@@ -166,8 +166,8 @@ fn identity(out: &mut Exposition, node: &Node, endpoint: &str) {
 }
 
 async fn clients(out: &mut Exposition, node: &Arc<Node>) {
-    let process = node.process();
-    let connections = node.own_connections(Detail::Channels).await;
+    let process = node.operators().process();
+    let connections = node.operators().own_connections(Detail::Channels).await;
     let live = connections.iter().filter_map(|c| c.live.as_ref());
     let channels: Vec<_> = live.flat_map(|live| &live.channels).collect();
     out.gauge(
@@ -215,7 +215,7 @@ async fn clients(out: &mut Exposition, node: &Arc<Node>) {
 }
 
 /// What the node has of memory, disk and descriptors, and whether it has enough.
-fn resources(out: &mut Exposition, node: &Node, process: &NodeInfo) {
+fn resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
     out.gauge(
         "rabbitmq_process_open_fds",
         "Open file descriptors",
@@ -251,7 +251,7 @@ fn resources(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     let name = "rabbitmq_disk_space_available_limit_bytes";
     let help = "Free disk space below which publishers are blocked";
     out.gauge(name, help, process.disk_free_limit);
-    let low = node.low();
+    let low = node.alarms().low();
     let name = "rabbitmq_alarms_memory_used_watermark";
     let help = "1 while messages take too much of this node's memory";
     out.gauge(name, help, u8::from(low.memory));
@@ -535,7 +535,7 @@ pub(crate) async fn per_object(State(node): Shared) -> Result<Response, Error> {
             "metrics of single queues are off: set http.metrics_objects_max to how many may be shown",
         ));
     }
-    let counted = node.own_queue_counts().await;
+    let counted = node.operators().own_queue_counts().await;
     let unused = unused_queues(&node, |id| counted.contains_key(id)).await;
     let mut named: Vec<(String, String, Counts, QueueStats)> = Vec::new();
     // Queues in use come first where not all may be shown.

@@ -46,7 +46,7 @@ pub(crate) async fn list(
     parameters: Parameters,
 ) -> Result<Json<Value>, Error> {
     let listing = Listing::new(&parameters)?;
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let mut members: Vec<&NodeRecord> = table.nodes().collect();
     members.sort_by_key(|member| &member.name);
@@ -62,7 +62,7 @@ pub(crate) async fn get(
     State(node): Shared,
     Names(name): Names<String>,
 ) -> Result<Json<Value>, Error> {
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let member = named(&table, &name)?;
     Ok(Json(described(member, &table, &observed)))
@@ -150,7 +150,7 @@ fn unknown() -> Value {
 
 /// What a node says of its process, if it answers.
 async fn process(node: &Arc<Node>, name: &str) -> Result<Option<NodeInfo>, Error> {
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let id = named(&node.metadata().table().read(), name)?.id;
     Ok(observed.of(id).cloned())
 }

@@ -21,8 +21,8 @@ pub(crate) async fn overview(
     Extension(access): Extension<Access>,
 ) -> Json<Value> {
     let (counts, observed, (connections, channels)) = tokio::join!(
-        node.queue_counts(None, PEERS_DEADLINE),
-        node.processes(PEERS_DEADLINE),
+        node.operators().queue_counts(None, PEERS_DEADLINE),
+        node.operators().processes(PEERS_DEADLINE),
         connections::totals(&node, &access),
     );
     let cluster_name = node.cluster_name();

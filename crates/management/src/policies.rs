@@ -104,7 +104,7 @@ const KEYS: [(&str, Takes, bool); 28] = [
     ("queue-mode", Takes::OneOf(&["default", "lazy"]), false),
     ("queue-version", Takes::Number(1, 2), true),
     ("consumer-timeout", from(0), true),
-    ("consumer-disconnected-timeout", from(0), false),
+    ("consumer-disconnected-timeout", from(0), true),
     (
         "delayed-retry-type",
         Takes::OneOf(&["all", "failed", "returned", "disabled"]),

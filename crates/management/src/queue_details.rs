@@ -158,7 +158,10 @@ pub(crate) async fn check_parked(
     State(node): Shared,
     Extension(access): Extension<Access>,
 ) -> Response {
-    let counts = node.queue_counts(None, PEERS_DEADLINE / 2).await;
+    let counts = node
+        .operators()
+        .queue_counts(None, PEERS_DEADLINE / 2)
+        .await;
     let table = node.metadata().table().read();
     let parked = counts.queues.iter().filter_map(|(id, (_, stats))| {
         let parked = Some(stats.details().parked).filter(|parked| *parked > 0)?;

@@ -186,7 +186,12 @@ impl Queues {
         // An owner names what it has faster than it is told what to name, if that is much.
         let ids = (ids.len() <= CHUNK).then(|| ids.to_vec());
         let counts = match detail {
-            Detail::All | Detail::Totals => self.node.queue_counts(ids, PEERS_DEADLINE).await,
+            Detail::All | Detail::Totals => {
+                self.node
+                    .operators()
+                    .queue_counts(ids, PEERS_DEADLINE)
+                    .await
+            }
             Detail::Nothing => QueueCounts::default(),
         };
         Self {
@@ -382,7 +387,7 @@ impl NewQueue {
 }
 
 /// Declares a queue. Says whether it is new.
-async fn declare(node: &Node, access: &Access, queue: &NewQueue) -> Result<bool, Error> {
+async fn declare(node: &Arc<Node>, access: &Access, queue: &NewQueue) -> Result<bool, Error> {
     let NewQueue {
         vhost,
         name,

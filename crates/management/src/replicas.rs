@@ -40,7 +40,7 @@ pub(crate) async fn status(
     Names((vhost, name)): Names<(String, String)>,
 ) -> Result<Json<Value>, Error> {
     let shard = shard_of(&node.metadata().table().read(), &vhost, &name)?;
-    let lags = node.lags(shard, PEERS_DEADLINE).await;
+    let lags = node.placement().lags(shard, PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let mut answer = json!({"vhost": vhost, "name": name, "shard": shard.0, "asked": node.name()});
     answer["lags"] = json!(lags.unwrap_or_default());
@@ -191,7 +191,7 @@ pub(crate) async fn rebalance(
     Extension(access): Extension<Access>,
 ) -> Result<StatusCode, Error> {
     // One that has just died is up by the table for a while, and would be given what it cannot take.
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let home: Vec<(ShardId, NodeId)> = {
         let table = node.metadata().table().read();
         given(&table)

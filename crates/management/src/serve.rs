@@ -77,7 +77,8 @@ pub async fn serve_with<S, F>(
 {
     // The set ends its task when the listener is dropped.
     let mut recorder = JoinSet::new();
-    recorder.spawn(node.clone().record_history());
+    let recorded = node.clone();
+    recorder.spawn(async move { recorded.operators().record_history().await });
     let api = router(node);
     let served = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let logins = Arc::new(Semaphore::new(LOGINS_MAX));

@@ -101,8 +101,13 @@ impl Work {
     fn target(&self, name: &str) -> Result<Option<QueueRef>, Error> {
         let (table, user) = (self.node.metadata().table().read(), self.login.who().user);
         self.node
+            .access()
             .check_publish(&table, &user, &self.vhost, "", name.as_bytes())?;
-        if self.node.leaves_out(&table, &user, &self.vhost, name) {
+        if self
+            .node
+            .access()
+            .leaves_out(&table, &user, &self.vhost, name)
+        {
             return Err(Error::not_authorised(format!(
                 "user '{user}' may not write to queue '{name}'"
             )));

@@ -58,7 +58,7 @@ pub(crate) async fn digest(State(node): Shared) -> Json<Value> {
 
 /// The ring's members, where each shard's replicas are, who leads it and who should, as this node has heard. A member is up if the table says so and it answers.
 pub(crate) async fn ring(State(node): Shared) -> Result<Json<Value>, Error> {
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let ownership = node.ownership(&table);
     let mut owned: BTreeMap<NodeId, u32> = BTreeMap::new();
@@ -112,7 +112,7 @@ pub(crate) async fn ring(State(node): Shared) -> Result<Json<Value>, Error> {
 
 /// The moves that are to come.
 pub(crate) async fn plan(State(node): Shared) -> Result<Json<Value>, Error> {
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let ownership = node.ownership(&table);
     Ok(Json(
@@ -152,7 +152,7 @@ fn moves(table: &Table, ownership: &Ownership, observed: &Observed<NodeInfo>) ->
 
 /// The metadata group as this node sees it. A member is up if the table says so and it answers.
 pub(crate) async fn cluster(State(node): Shared) -> Result<Json<Value>, Error> {
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let status = node.metadata().status();
     let table = node.metadata().table().read();
     let members = status.members.iter().map(|member| {
@@ -242,7 +242,8 @@ pub(crate) async fn explain(
     });
     let ownership = node.ownership(&table);
     let refused = user.and_then(|user| {
-        node.check_publish(&table, user, vhost, exchange, key.as_bytes())
+        node.access()
+            .check_publish(&table, user, vhost, exchange, key.as_bytes())
             .err()
     });
     let queues = explanation.queues.iter().map(|(target, name)| {
@@ -251,7 +252,7 @@ pub(crate) async fn explain(
             .and_then(|owner| table.node(owner));
         let mut row = json!({"name": name, "node": owner.map(|owner| &owner.name)});
         if let Some(user) = user {
-            row["left_out"] = json!(node.leaves_out(&table, user, vhost, name));
+            row["left_out"] = json!(node.access().leaves_out(&table, user, vhost, name));
         }
         row
     });

@@ -12,6 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use warren_model::Command;
 use warren_model::command::{PasswordHashing, User};
 use warren_node::{Node, check_argon2id};
@@ -100,7 +101,7 @@ pub(crate) async fn put(
     let permissions = permissions::given_with_user(&node, &name, &body)?;
     let (mut user, password) = read(&node, name, &body)?;
     if let Some(password) = password {
-        node.set_password(&mut user, &password).await;
+        node.access().set_password(&mut user, &password).await;
     }
     let after = [(user.name.as_str(), is_administrator(&user))];
     administrators::check(&node, &parameters, after)?;
@@ -114,7 +115,7 @@ pub(crate) async fn put(
 
 /// The user that a body describes, and the password that it is to be given with [`Node::set_password`], if the body has one.
 pub(crate) fn read(
-    node: &Node,
+    node: &Arc<Node>,
     name: String,
     body: &Body,
 ) -> Result<(User, Option<String>), Error> {
@@ -126,7 +127,10 @@ pub(crate) fn read(
         (Some(_), Some(_)) => Err(Error::bad_request(
             "give password or password_hash, not both",
         )),
-        (Some(password), None) => Ok((node.new_user(&name, tags), Some(password.to_owned()))),
+        (Some(password), None) => Ok((
+            node.access().new_user(&name, tags),
+            Some(password.to_owned()),
+        )),
         (None, Some(hash)) => {
             let algorithm = body.optional_text("hashing_algorithm")?;
             let (hashing, password_hash) = hashed(hash, algorithm)?;
@@ -138,7 +142,7 @@ pub(crate) fn read(
             };
             Ok((user, None))
         }
-        (None, None) => Ok((node.new_user(&name, tags), None)),
+        (None, None) => Ok((node.access().new_user(&name, tags), None)),
     }
 }
 

@@ -86,7 +86,7 @@ struct Contents {
 
 impl Contents {
     async fn ask(node: &Arc<Node>, growth: Growth) -> Self {
-        let (totals, observed) = node.vhost_totals(PEERS_DEADLINE).await;
+        let (totals, observed) = node.operators().vhost_totals(PEERS_DEADLINE).await;
         Self {
             totals,
             observed,
@@ -205,7 +205,7 @@ pub(crate) async fn start(
     State(node): Shared,
     Names((vhost, name)): Names<(String, String)>,
 ) -> Result<StatusCode, Error> {
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     if !table.vhost_exists(&vhost) {
         return Err(Error::no_vhost(&vhost));

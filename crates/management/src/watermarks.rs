@@ -22,6 +22,7 @@ pub(crate) async fn set(
     })?;
     let id = id_of(&node, &name)?;
     if !node
+        .alarms()
         .set_watermarks(&who(), (id, &name), new, PEERS_DEADLINE)
         .await
     {

@@ -1,9 +1,11 @@
 //! The little that a queue reads of a message's record: its size, flags, priority and times.
 //!
-//! Cost: constant for a message without priority, expiration and delay. Else the properties
-//! before these are skipped by their lengths; only a delay takes a look into the headers.
+//! The publisher's node finds these in the properties once, and writes them into a long head:
+//! `which (1) [priority (1)] [time to live (8)] [delay (8)]`, with a bit of `which` for each, the
+//! lowest first. Further bytes are a later level's. Only of a record from before level 4 does a
+//! queue read the properties.
 
-use crate::message::{FLAGS_AT, Message};
+use crate::message::{FLAGS_AT, Message, extend_head, extension};
 use warren_protocol::{Properties, Table, Value, priority_and_expiration};
 
 /// The header that delays a publish to an exchange of the type `x-delayed-message`.
@@ -43,6 +45,12 @@ impl Flags {
     #[inline]
     pub fn has(self, any: Self) -> bool {
         self.0 & any.0 != 0
+    }
+
+    /// These flags, but for those.
+    #[must_use]
+    pub fn without(self, those: Self) -> Self {
+        Self(self.0 & !those.0)
     }
 
     /// The header that delays the message, if one does.
@@ -106,18 +114,70 @@ impl Head {
             return Self::default();
         };
         let flags = Flags::of(record);
-        let (priority, expiration) = priority_and_expiration(message.properties);
-        let delay = |header| {
-            let headers = Properties::parse(message.properties).ok()?.headers?;
-            headers.get(header).map(|value| delay_ms(&value))
+        let head = match extension(record) {
+            [_, which, fields @ ..] => Self::of_fields(*which, fields),
+            _ => Self::of_properties(message.properties, flags),
         };
         Self {
             body_bytes: message.body.len() as u32,
             flags,
+            ..head
+        }
+    }
+
+    #[inline]
+    fn of_fields(which: u8, mut fields: &[u8]) -> Self {
+        let mut field =
+            |bit: u8, len: usize| (which >> bit & 1 == 1).then(|| fields.split_off(..len))?;
+        let time = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
+        Self {
+            priority: field(0, 1).map(|bytes| bytes[0]),
+            ttl_ms: field(1, 8).and_then(time),
+            delay_ms: field(2, 8).and_then(time).unwrap_or(0),
+            ..Self::default()
+        }
+    }
+
+    /// The priority and times of a message with these properties and flags.
+    #[inline]
+    pub fn of_properties(properties: &[u8], flags: Flags) -> Self {
+        let (priority, expiration) = priority_and_expiration(properties);
+        let delay = |header| {
+            let headers = Properties::parse(properties).ok()?.headers?;
+            headers.get(header).map(|value| delay_ms(&value))
+        };
+        Self {
             priority,
             ttl_ms: expiration.and_then(|text| u64::try_from(number(text.as_bytes())?).ok()),
             delay_ms: flags.delay_header().and_then(delay).unwrap_or(0),
+            ..Self::default()
         }
+    }
+
+    /// Whether there is anything for a long head to say.
+    #[inline]
+    pub fn is_long(&self) -> bool {
+        self.priority.is_some() || self.ttl_ms.is_some() || self.delay_ms > 0
+    }
+
+    /// Writes priority and times into the record at `start`, the last of its block.
+    pub fn write(&self, block: &mut Vec<u8>, start: usize) {
+        let (mut bytes, mut end) = ([0; 2 + 1 + 8 + 8], 2);
+        let delay_ms = Some(self.delay_ms).filter(|ms| *ms > 0);
+        let fields = [
+            (self.priority.map(u64::from), 1),
+            (self.ttl_ms, 8),
+            (delay_ms, 8),
+        ];
+        for (bit, (value, len)) in fields.into_iter().enumerate() {
+            if let Some(value) = value {
+                bytes[1] |= 1 << bit;
+                bytes[end..][..len].copy_from_slice(&value.to_le_bytes()[..len]);
+                end += len;
+            }
+        }
+        bytes[0] = end as u8 - 1;
+        extend_head(block, start, &bytes[..end]);
     }
 }
 
@@ -137,4 +197,43 @@ pub fn delay_ms(value: &Value<'_>) -> u64 {
 
 fn number(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_head_is_read_instead_of_the_properties_and_changes_no_message() {
+        let message = Message {
+            exchange: b"x",
+            routing_key: b"k",
+            properties: &[0, 0],
+            body: b"body",
+            persistent: false,
+        };
+        for which in 1..8 {
+            let head = Head {
+                body_bytes: 4,
+                flags: Flags::default(),
+                priority: (which & 1 > 0).then_some(0),
+                ttl_ms: (which & 2 > 0).then_some(1 << 40),
+                delay_ms: which & 4,
+            };
+            let mut block = vec![9];
+            message.append(&mut block);
+            head.write(&mut block, 1);
+            head.write(&mut block, 1);
+            let record = &block[1..];
+            assert_eq!(
+                (Head::of(record), Message::read(record, 0)),
+                (head, Ok(message))
+            );
+            assert_eq!(record.len(), message.record_len() + extension(record).len());
+            for end in 0..record.len() {
+                assert_eq!(Head::of(&record[..end]), Head::default());
+                assert!(extension(&record[..end]).len() <= end);
+            }
+        }
+    }
 }

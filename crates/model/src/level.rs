@@ -8,7 +8,8 @@
 //! |---|---|
 //! | 1 | what every release knows |
 //! | 2 | [`Command::Import`] and [`Command::RaiseLevel`]; a node asks whether the cluster has gone on without a break before it comes up |
-//! | 3 | two nodes that both know it tell each other which editions of their data there are; the patterns of policies may look around; a policy passes over queues whose type lacks one of its keys; direct replies; queues obey their rules; [`Command::Barrier`] |
+//! | 3 | two nodes that both know it tell each other which editions of their data there are; the patterns of policies may look around; a policy passes over queues whose type lacks one of its keys; direct replies; queues obey their rules |
+//! | 4 | [`Command::Barrier`]; calls between lanes say their version; records with a long head; entries say why messages left or came back; the times of unused queues and held messages outlive a leader |
 //!
 //! Whoever adds a command or a request gives it the next level, in the release that brings it. A form that is there never changes:
 //! `golden` tests hold it to its bytes.
@@ -24,7 +25,7 @@ impl Level {
     /// What every release knows.
     pub const FIRST: Level = Level(1);
     /// The newest that this release knows.
-    pub const NEWEST: Level = Level(3);
+    pub const NEWEST: Level = Level(4);
     /// From here on [`Command::Import`] may be proposed.
     pub const IMPORTS: Level = Level(2);
     /// From here on a node asks before it comes up.
@@ -32,7 +33,7 @@ impl Level {
     /// From here on nodes send each other direct replies.
     pub const DIRECT_REPLIES: Level = Level(3);
     /// From here on [`Command::Barrier`] may be proposed.
-    pub const BARRIERS: Level = Level(3);
+    pub const BARRIERS: Level = Level(4);
     /// From here on nodes answer inquiries for the page's history and the lag of replicas.
     pub const HISTORY: Level = Level(3);
     /// From here on a node knows what the edition of a node's data is.
@@ -43,6 +44,20 @@ impl Level {
     pub const LOOKING_AROUND: Level = Level(3);
     /// From here on a policy passes over queues whose type lacks one of its keys.
     pub const KEYS_BY_TYPE: Level = Level(3);
+    /// From here on calls between lanes say the level that they are written for.
+    pub const VERSIONED_CALLS: Level = Level(4);
+    /// From here on a record has its priority and times in its head.
+    pub const LONG_HEADS: Level = Level(4);
+    /// From here on shards' entries say why messages left or came back.
+    pub const CAUSES: Level = Level(4);
+    /// From here on a new leader is told how long queues were unused and messages held.
+    pub const AGES: Level = Level(4);
+}
+
+impl Default for Level {
+    fn default() -> Self {
+        Self::FIRST
+    }
 }
 
 impl std::fmt::Display for Level {

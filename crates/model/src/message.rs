@@ -3,12 +3,16 @@
 //! A record is written once, by the session that decoded the publish, and only referred to afterwards. Layout, little endian:
 //! `body_len u32, properties_len u32, exchange_len u8, key_len u8, flags u8, version u8`, then exchange, routing key, properties (the content
 //! header's payload from its flags word on), body.
+//! Version 2 has a long head: behind the version stand a length (1) and so many bytes with the
+//! message's priority and times, see [`crate::head`]. A message without any stays at version 1.
 //! Cost: reading a view is five bounds checks; nothing is copied.
 
 /// Bytes of a record before its variable part.
 pub const RECORD_HEADER: usize = 12;
-/// The only version of the record there is so far.
-const VERSION: u8 = 1;
+const VERSION_AT: usize = 11;
+const SHORT_HEAD: u8 = 1;
+/// From level 4 on.
+const LONG_HEAD: u8 = 2;
 /// Where its flags stand; all but the next one are [`crate::head::Flags`].
 pub(crate) const FLAGS_AT: usize = 10;
 /// Flag: delivery mode 2.
@@ -38,7 +42,7 @@ pub struct BadRecord {
 }
 
 impl<'a> Message<'a> {
-    /// Bytes of this message's record.
+    /// Bytes of this message's record, without its [`extension`].
     #[inline]
     pub fn record_len(&self) -> usize {
         RECORD_HEADER
@@ -71,9 +75,11 @@ impl<'a> Message<'a> {
         let (head, rest) = record.split_first_chunk::<RECORD_HEADER>().ok_or(bad)?;
         let body_len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
         let properties_len = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
-        if head[11] != VERSION {
-            return Err(bad);
-        }
+        let rest = match (head[VERSION_AT], rest) {
+            (SHORT_HEAD, _) => rest,
+            (LONG_HEAD, [len, rest @ ..]) => rest.get(usize::from(*len)..).ok_or(bad)?,
+            _ => return Err(bad),
+        };
         let (exchange, rest) = rest.split_at_checked(usize::from(head[8])).ok_or(bad)?;
         let (routing_key, rest) = rest.split_at_checked(usize::from(head[9])).ok_or(bad)?;
         let (properties, rest) = rest.split_at_checked(properties_len).ok_or(bad)?;
@@ -85,6 +91,26 @@ impl<'a> Message<'a> {
             body,
             persistent: head[FLAGS_AT] & PERSISTENT != 0,
         })
+    }
+}
+
+/// The bytes by which a record's head is long, their length included.
+#[inline]
+pub fn extension(record: &[u8]) -> &[u8] {
+    match record.get(VERSION_AT..) {
+        Some([LONG_HEAD, len, ..]) => record[RECORD_HEADER..]
+            .get(..=usize::from(*len))
+            .unwrap_or_default(),
+        _ => &[],
+    }
+}
+
+/// Gives the record at `start`, the last of its block, a long head unless it has one.
+pub(crate) fn extend_head(block: &mut Vec<u8>, start: usize, extension: &[u8]) {
+    if let Some(version @ &mut SHORT_HEAD) = block.get_mut(start + VERSION_AT) {
+        *version = LONG_HEAD;
+        let at = start + RECORD_HEADER;
+        block.splice(at..at, extension.iter().copied());
     }
 }
 
@@ -105,7 +131,7 @@ pub fn append_head(
     head[8] = exchange.len() as u8;
     head[9] = routing_key.len() as u8;
     head[FLAGS_AT] = if persistent { PERSISTENT } else { 0 };
-    head[11] = VERSION;
+    head[VERSION_AT] = SHORT_HEAD;
     out.extend_from_slice(&head);
     out.extend_from_slice(exchange);
     out.extend_from_slice(routing_key);

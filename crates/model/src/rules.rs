@@ -29,6 +29,8 @@ pub struct Rules {
     pub retry: Option<Retry>,
     /// How long a consumer may hold a message.
     pub consumer_timeout_ms: Option<u64>,
+    /// How long the messages of a consumer wait whose node is out of reach.
+    pub disconnected_timeout_ms: Option<u64>,
     /// One consumer at a time gets messages.
     pub single_active_consumer: bool,
 }

@@ -4,6 +4,7 @@
 //! its session ([`sessions`]) to the lane of its queue's owner ([`lanes`]) and from there to the consumer's session.
 //! Imports go one way: [`operators`] → [`shards`] → [`lanes`] → [`sessions`] → [`access`] →
 //! [`directory`] → [`counters`]. [`node`] holds their state and carries messages between them.
+//! A room adds no methods to [`Node`]: it has a type of its own, such as [`Operators`].
 //! Seams: the storage, the UDP network and the byte stream of a client are given by the caller; time is tokio's, randomness comes from one seed.
 //! Invariants: a node routes only while it holds its lease; a session's traffic to one queue is never reordered; memory a connection is bounded.
 
@@ -14,7 +15,6 @@ mod alarms;
 mod config;
 mod counters;
 mod directory;
-mod inquiry;
 mod lanes;
 mod node;
 mod operators;
@@ -25,12 +25,12 @@ pub mod spans;
 mod testing;
 mod wire;
 
-pub use access::audit;
 pub use access::credentials::check_argon2id;
 pub use access::login_counts::{LoginCount, LoginOver};
 pub use access::tickets::{Ticket, TicketError};
+pub use access::{AccessControl, audit};
 pub use alarms::watermarks::{Amount, NewWatermarks};
-pub use alarms::{FreeDisk, Low};
+pub use alarms::{Alarms, FreeDisk, Low};
 pub use config::{Config, Files, Settings, ShardLogs};
 pub use counters::Counters;
 pub use counters::intake::Intake;
@@ -39,8 +39,9 @@ pub use counters::meter::{MessageStats, Rated, add_stats};
 pub use counters::queue_rows::QueueStats;
 pub use directory::owners::leader_among;
 pub use directory::ownership::Ownership;
-pub use inquiry::{Detail, Observed};
+pub use node::inquiry::{Detail, Observed};
 pub use node::{CLUSTER_NAME, Node, NodeError};
+pub use operators::Operators;
 pub use operators::counts::QueueCounts;
 pub use operators::history::{Busiest, Figures, Load, Sample};
 pub use operators::process::{LinkStatus, LinkTraffic, NodeInfo};
@@ -52,6 +53,7 @@ pub use sessions::publisher::single::{PublishError, publish};
 pub use sessions::registry::{
     Certificate, ChannelInfo, ConnectionInfo, ConsumerInfo, Live, Origin, TlsPeer,
 };
+pub use shards::Placement;
 pub use shards::moves::ReplicaMove;
 pub use shards::older_data::Remedy;
 pub use shards::quorum_critical::InNeed;

@@ -6,6 +6,8 @@
 
 mod exclusives;
 mod first_start;
+pub(crate) mod inquiry;
+mod locating;
 mod proposing;
 mod sending;
 mod start;
@@ -15,18 +17,13 @@ use first_start::random_bytes;
 pub(crate) use first_start::store_incarnation;
 pub(crate) use proposing::COMMAND_DEADLINE;
 
-use crate::access::denials::Denials;
-use crate::access::limits::InUse;
-use crate::access::login_counts::LoginCounts;
-use crate::access::logins::Logins;
-use crate::access::roster::Roster;
-use crate::access::tickets::Tickets;
-use crate::alarms::Alarms;
+use crate::access::AccessState;
+use crate::alarms::AlarmState;
 use crate::alarms::watermarks::Watermarks;
 use crate::config::{Config, Settings};
 use crate::counters::Counters;
 use crate::directory::leaders::{Leader, Leaders, Reattaching};
-use crate::directory::owners::{Address, CurrentOwners, Owners, lane_of, lane_of_shard};
+use crate::directory::owners::CurrentOwners;
 use crate::lanes::LaneMessage;
 use crate::operators::history::History;
 use crate::sessions::connection::Inbox;
@@ -34,6 +31,7 @@ use crate::sessions::registry::{Certificate, Origin, Registry};
 use crate::sessions::replies::Recipients;
 use crate::shards::desk::Desk;
 use crate::shards::older_data::Remedy;
+use crate::{AccessControl, Alarms, Operators, Placement};
 use base64::Engine;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -48,9 +46,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use warren_consensus::{Metadata, OpenError, Shards};
-use warren_model::command::Place;
-use warren_model::{Incarnation, NodeId, QueueRef, SessionId, ShardId};
-use warren_routing::Table;
+use warren_model::{Incarnation, NodeId, SessionId, ShardId};
 use warren_session::Identity;
 use warren_storage::{Storage, StorageError, StorageStats};
 use warren_transport::{StartError, Transport};
@@ -99,23 +95,18 @@ pub struct Node {
     linked: RwLock<BTreeSet<NodeId>>,
     pub(crate) placer: Desk,
     owners: OnceLock<CurrentOwners>,
-    roster: OnceLock<Roster>,
     lanes: Vec<mpsc::UnboundedSender<LaneMessage>>,
     sessions: RwLock<BTreeMap<u64, mpsc::UnboundedSender<Inbox>>>,
     last_session: AtomicU64,
     random: Mutex<StdRng>,
     pub(crate) watermarks: Watermarks,
-    alarms: Alarms,
+    pub(crate) alarm_state: AlarmState,
     /// Client connections, for operators.
     registry: Registry,
     recipients: Recipients,
     counters: Counters,
-    login_counts: LoginCounts,
-    pub(crate) tickets: Tickets,
     pub(crate) history: History,
-    denials: Denials,
-    logins: Logins,
-    in_use: InUse,
+    pub(crate) access: AccessState,
     certificates: RwLock<Vec<Certificate>>,
     started: Instant,
     /// A reset after having been counted out is under way.
@@ -157,7 +148,7 @@ impl Node {
     async fn unboxed_shutdown(self: &Arc<Self>) {
         self.stopping.store(true, Ordering::Release);
         self.placer.wake();
-        self.in_use.kick();
+        self.access.in_use.kick();
         crate::shards::hand_over::all(self).await;
         self.broadcast(|| {
             Inbox::Close("broker forced connection closure with reason 'shutdown'".into())
@@ -176,6 +167,26 @@ impl Node {
             tracing::error!(%error, "the storage did not close well");
         }
         tracing::info!(node = %self.id, "node stopped");
+    }
+
+    /// Its logins, tickets and permissions.
+    pub fn access(self: &Arc<Self>) -> AccessControl<'_> {
+        AccessControl { node: self }
+    }
+
+    /// Its answers to operators.
+    pub fn operators(self: &Arc<Self>) -> Operators<'_> {
+        Operators { node: self }
+    }
+
+    /// Its view of where replicas are.
+    pub fn placement(self: &Arc<Self>) -> Placement<'_> {
+        Placement { node: self }
+    }
+
+    /// Its alarms.
+    pub fn alarms(self: &Arc<Self>) -> Alarms<'_> {
+        Alarms { node: self }
     }
 
     /// Whether the node has begun to stop.
@@ -221,10 +232,6 @@ impl Node {
         *self.certificates.write() = certificates;
     }
 
-    pub(crate) fn in_use(&self) -> &InUse {
-        &self.in_use
-    }
-
     pub(crate) fn registry(&self) -> &Registry {
         &self.registry
     }
@@ -257,21 +264,9 @@ impl Node {
             .encode(random_bytes::<16>(&mut self.random.lock()))
     }
 
-    pub(crate) fn logins(&self) -> &Logins {
-        &self.logins
-    }
-
-    pub(crate) fn denials(&self) -> &Denials {
-        &self.denials
-    }
-
     /// How often a message did not go to a queue because its publisher may not write to that, since the node was started.
     pub fn queue_writes_denied(&self) -> u64 {
-        self.denials.total()
-    }
-
-    pub(crate) fn login_counts(&self) -> &LoginCounts {
-        &self.login_counts
+        self.access.denials.total()
     }
 
     pub(crate) fn random(&self) -> &Mutex<StdRng> {
@@ -297,6 +292,11 @@ impl Node {
         given.unwrap_or_else(|| self.config.cluster_name.clone())
     }
 
+    /// The version of RabbitMQ whose behaviour clients may count on.
+    pub fn compatible_version(&self) -> String {
+        self.identity().compatible_version
+    }
+
     pub(crate) fn identity(&self) -> Identity {
         Identity {
             compatible_version: COMPATIBLE_VERSION.into(),
@@ -304,37 +304,6 @@ impl Node {
             cluster_name: self.cluster_name(),
             node_name: self.config.name.clone(),
         }
-    }
-
-    /// Owners that belong to `table`.
-    pub(crate) fn owners(&self, table: &Table) -> Arc<Owners> {
-        match self.owners.get() {
-            Some(owners) => owners.get(table),
-            None => Arc::new(Owners::of(table)),
-        }
-    }
-
-    pub(crate) fn current_owners(&self) -> Arc<Owners> {
-        self.owners(&self.metadata().table().read())
-    }
-
-    /// Who serves a queue now, as far as is known here.
-    pub(crate) fn owner_of(&self, queue: QueueRef) -> Option<Address> {
-        match queue.place {
-            Place::Shard(shard) => self.address_of_shard(shard),
-            Place::Node(node, incarnation) => Some(Address {
-                node: self.current_owners().of_incarnation(node, incarnation)?,
-                lane: lane_of(queue.id),
-            }),
-        }
-    }
-
-    /// The lane that leads a shard.
-    pub(crate) fn address_of_shard(&self, shard: ShardId) -> Option<Address> {
-        Some(Address {
-            node: self.leaders.get(shard)?.node,
-            lane: lane_of_shard(shard),
-        })
     }
 
     pub(crate) fn shards(&self) -> &Shards {
@@ -429,17 +398,13 @@ impl Node {
         self.work.metrics().global_queue_depth()
     }
 
-    pub(crate) fn alarms(&self) -> &Alarms {
-        &self.alarms
-    }
-
     pub(crate) fn transport(&self) -> Option<&Transport> {
         self.transport.get()
     }
 
     fn members_changed(self: &Arc<Self>) {
-        if let Some(roster) = self.roster.get() {
-            self.note_members(roster);
+        if let Some(roster) = self.access.roster.get() {
+            self.access().note_members(roster);
         }
         let nodes: Vec<_> = self
             .metadata()

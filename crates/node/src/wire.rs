@@ -2,11 +2,19 @@
 //!
 //! Between nodes a message is an rkyv archive in a frame's head; records lie in its bulk, untouched. Both are checked when received: a peer's
 //! bytes cannot make a node panic or take memory beyond what arrived.
+//!
+//! ```text
+//! to a lane      [253 version] lane archive
+//! to a node      [253 version] 255 archive
+//! to a session   archive [version]
+//! ```
+//! The version is the cluster's level as the sender knows it, from level 4 on. A form that gets
+//! another field is decoded by that version, and a newer one than this release knows is refused.
 
 use bytes::Bytes;
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_model::{Incarnation, SessionId, ShardId};
+use warren_model::{Incarnation, Level, SessionId, ShardId};
 pub(crate) use warren_queue::calls::*;
 use warren_transport::Frame;
 
@@ -63,6 +71,26 @@ impl From<rancor::Error> for Malformed {
 
 /// Where another byte would be the lane: a message to the node itself.
 const TO_NODE: u8 = u8::MAX;
+/// In the same place: the version follows, and then the lane.
+const VERSIONED: u8 = 253;
+
+fn head_for(lane: u8, level: Level, archive: &[u8]) -> Vec<u8> {
+    if level >= Level::VERSIONED_CALLS {
+        [&[VERSIONED, level.0, lane], archive].concat()
+    } else {
+        [&[lane], archive].concat()
+    }
+}
+
+fn check_version(version: u8) -> Result<(), Malformed> {
+    let known = Level::NEWEST;
+    if Level(version) > known {
+        return Err(Malformed(format!(
+            "version {version}, and this release knows {known} at most"
+        )));
+    }
+    Ok(())
+}
 
 /// What comes from another node in the traffic class publish.
 #[derive(Debug)]
@@ -72,10 +100,13 @@ pub(crate) enum FromPeer {
     Node(ToNode),
 }
 
-/// Puts a message to an owner's lane into a frame; the lane is its first byte.
-pub(crate) fn encode_to_owner(lane: u8, message: &ToOwner) -> Result<Frame, Malformed> {
-    let mut head = vec![lane];
-    head.extend_from_slice(&rkyv::to_bytes::<rancor::Error>(message)?);
+/// Puts a message to an owner's lane into a frame.
+pub(crate) fn encode_to_owner(
+    lane: u8,
+    message: &ToOwner,
+    level: Level,
+) -> Result<Frame, Malformed> {
+    let head = head_for(lane, level, &rkyv::to_bytes::<rancor::Error>(message)?);
     let bulk = match message {
         ToOwner::Publish(batch) => batch.block.clone(),
         ToOwner::Shard(batch) => batch.block.clone(),
@@ -89,9 +120,8 @@ pub(crate) fn encode_to_owner(lane: u8, message: &ToOwner) -> Result<Frame, Malf
     })
 }
 
-pub(crate) fn encode_to_node(message: &ToNode) -> Result<Frame, Malformed> {
-    let mut head = vec![TO_NODE];
-    head.extend_from_slice(&rkyv::to_bytes::<rancor::Error>(message)?);
+pub(crate) fn encode_to_node(message: &ToNode, level: Level) -> Result<Frame, Malformed> {
+    let head = head_for(TO_NODE, level, &rkyv::to_bytes::<rancor::Error>(message)?);
     Ok(Frame {
         head: head.into(),
         bulk: Bytes::new(),
@@ -99,10 +129,11 @@ pub(crate) fn encode_to_node(message: &ToNode) -> Result<Frame, Malformed> {
 }
 
 pub(crate) fn decode_from_peer(frame: Frame) -> Result<FromPeer, Malformed> {
-    let (&lane, head) = frame
-        .head
-        .split_first()
-        .ok_or_else(|| Malformed("empty head".into()))?;
+    let (lane, head) = match &frame.head[..] {
+        [VERSIONED, version, lane, head @ ..] => check_version(*version).map(|()| (*lane, head))?,
+        [lane, head @ ..] => (*lane, head),
+        [] => return Err(Malformed("empty head".into())),
+    };
     if lane == TO_NODE {
         return Ok(FromPeer::Node(rkyv::from_bytes::<ToNode, rancor::Error>(
             head,
@@ -133,6 +164,7 @@ pub(crate) fn decode_from_peer(frame: Frame) -> Result<FromPeer, Malformed> {
 pub(crate) fn encode_to_session(
     session: SessionId,
     mut events: Vec<ToSession>,
+    level: Level,
 ) -> Result<Frame, Malformed> {
     let mut bulk = Vec::new();
     for event in &mut events {
@@ -155,15 +187,21 @@ pub(crate) fn encode_to_session(
         session: session.number,
         events,
     };
-    let head = rkyv::to_bytes::<rancor::Error>(&envelope)?;
+    let archive = rkyv::to_bytes::<rancor::Error>(&envelope)?;
+    let version = (level >= Level::VERSIONED_CALLS).then_some(level.0);
     Ok(Frame {
-        head: Bytes::copy_from_slice(&head),
+        head: [&archive, version.as_slice()].concat().into(),
         bulk: bulk.into(),
     })
 }
 
 pub(crate) fn decode_to_session(frame: Frame) -> Result<Envelope, Malformed> {
-    let mut envelope = rkyv::from_bytes::<Envelope, rancor::Error>(&frame.head)?;
+    // An archive may begin with any byte, but ends with the highest of its count of events: 0.
+    let archive = match &frame.head[..] {
+        [archive @ .., version @ 1..=u8::MAX] => check_version(*version).map(|()| archive)?,
+        archive => archive,
+    };
+    let mut envelope = rkyv::from_bytes::<Envelope, rancor::Error>(archive)?;
     for event in &mut envelope.events {
         if let Some(deliveries) = deliveries_of(event) {
             deliveries.blocks = vec![frame.bulk.clone()];
@@ -224,7 +262,7 @@ mod tests {
             }],
             block: Bytes::from_static(b"hello"),
         };
-        let frame = encode_to_owner(2, &ToOwner::Publish(batch)).unwrap();
+        let frame = encode_to_owner(2, &ToOwner::Publish(batch), Level::NEWEST).unwrap();
         let FromPeer::Owner(lane, ToOwner::Publish(back)) =
             decode_from_peer(frame.clone()).unwrap()
         else {
@@ -244,6 +282,28 @@ mod tests {
                 head: frame.head.slice(..end),
                 bulk: frame.bulk.clone(),
             });
+        }
+    }
+
+    #[test]
+    fn calls_say_their_version_from_level_4_on_and_a_newer_one_is_refused() {
+        let call = |level| encode_to_owner(2, &ToOwner::SessionGone(session()), level).unwrap();
+        let events = |level| {
+            encode_to_session(session(), vec![ToSession::Cancelled { consumer: 4 }], level).unwrap()
+        };
+        assert_eq!(call(Level(3)).head[..2], [2, 5]);
+        assert_eq!(
+            call(Level(4)).head,
+            [&[253, 4], &call(Level(3)).head[..]].concat()
+        );
+        assert_eq!(
+            events(Level(4)).head,
+            [&events(Level(3)).head[..], &[4]].concat()
+        );
+        for level in (1..=Level::NEWEST.0 + 1).map(Level) {
+            let is_read = matches!(decode_from_peer(call(level)), Ok(FromPeer::Owner(2, _)));
+            let are_read = decode_to_session(events(level)).is_ok_and(|e| e.session == 9);
+            assert_eq!([is_read, are_read], [level <= Level::NEWEST; 2], "{level}");
         }
     }
 
@@ -272,6 +332,7 @@ mod tests {
                 ToSession::Deliveries(deliveries),
                 ToSession::Cancelled { consumer: 4 },
             ],
+            Level::NEWEST,
         )
         .unwrap();
         assert_eq!(&frame.bulk[..], b"cde78");

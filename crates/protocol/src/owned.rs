@@ -175,6 +175,14 @@ impl TableBuilder {
         Self { bytes: Vec::new() }
     }
 
+    /// No entries, and room for so many bytes of them.
+    #[must_use]
+    pub fn with_capacity(bytes: usize) -> Self {
+        Self {
+            bytes: Vec::with_capacity(bytes),
+        }
+    }
+
     /// Goes on after the entries of `table`.
     #[must_use]
     pub fn extending(table: Table<'_>) -> Self {

@@ -165,9 +165,35 @@ pub enum Ask {
     },
     /// From level 3 on.
     Operate(Box<Operation>),
+    /// Follows [`Ask::Reattach`]. Nobody awaits its answer. From level 4 on.
+    Ages {
+        consumer: u32,
+        ages: Vec<Age>,
+    },
+}
+
+/// The time for which a consumer has held a message.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Age {
+    pub position: u64,
+    pub held_ms: u64,
 }
 
 impl Ask {
+    /// Whether it keeps a queue from expiring.
+    pub fn is_use(&self) -> bool {
+        matches!(
+            self,
+            Ask::Count
+                | Ask::Get { .. }
+                | Ask::Consume { .. }
+                | Ask::Reattach {
+                    subscription: Some(_),
+                    ..
+                }
+        )
+    }
+
     /// The consumer or getter that it attaches to the queue.
     pub fn consumer(&self) -> Option<u32> {
         match self {
@@ -180,6 +206,7 @@ impl Ask {
             | Ask::Purge
             | Ask::Delete { .. }
             | Ask::Fence
+            | Ask::Ages { .. }
             | Ask::Operate(_) => None,
         }
     }
@@ -187,7 +214,7 @@ impl Ask {
     /// The answer if its queue is not in the routing table any more.
     pub fn answer_of_deleted_queue(&self) -> Answer {
         match self {
-            Ask::Cancel { .. } | Ask::Fence | Ask::Terms { .. } => Answer::Done,
+            Ask::Cancel { .. } | Ask::Fence | Ask::Terms { .. } | Ask::Ages { .. } => Answer::Done,
             // Other nodes may route to it yet: the session asks the log.
             Ask::Delete { .. } => Answer::NotHere,
             Ask::Count
@@ -214,7 +241,7 @@ impl Ask {
                 ..
             } => *if_unused || *if_empty,
             Ask::Cancel { .. } => auto_delete,
-            Ask::Reattach { .. } | Ask::Fence | Ask::Terms { .. } => false,
+            Ask::Reattach { .. } | Ask::Fence | Ask::Terms { .. } | Ask::Ages { .. } => false,
         }
     }
 
@@ -227,7 +254,11 @@ impl Ask {
             | Ask::Consume { .. }
             | Ask::Delete { .. }
             | Ask::Operate(_) => true,
-            Ask::Reattach { .. } | Ask::Cancel { .. } | Ask::Fence | Ask::Terms { .. } => false,
+            Ask::Reattach { .. }
+            | Ask::Cancel { .. }
+            | Ask::Fence
+            | Ask::Terms { .. }
+            | Ask::Ages { .. } => false,
         }
     }
 }

@@ -3,12 +3,12 @@
 //! The header has one entry for each pair of queue and reason, the latest death first. Only a
 //! header that the broker wrote counts ([`Flags::DEAD_LETTER`]): a client's own is replaced.
 
-use crate::headers::{carried_over, record_of};
+use crate::headers::{HEADER_BYTES, carried_over, record_of};
 use crate::mark::Reason;
 use warren_model::head::Flags;
 use warren_model::message::Message;
 use warren_model::rules::DeadLetters;
-use warren_protocol::{OwnedTable, OwnedValue, Properties, Table, TableBuilder, Value};
+use warren_protocol::{Array, Properties, Table, TableBuilder, Value};
 
 const HISTORY: &str = "x-death";
 const FIRST: [&str; 3] = [
@@ -60,7 +60,11 @@ impl Death<'_> {
                 || (is_among(FIRST) && !died_before)
                 || (name == b"BCC" && !keeps_blind)
         });
-        headers.put(HISTORY, &self.history(&history, &message, &properties));
+        let deaths = self.history(&history, &message, &properties)?;
+        headers.put_value(
+            HISTORY.as_bytes(),
+            &Value::Array(Array::parse(&deaths).ok()?),
+        );
         if !died_before {
             self.summarize(FIRST, message.exchange, &mut headers);
         }
@@ -100,42 +104,47 @@ impl Death<'_> {
         })
     }
 
+    /// The elements of the header `x-death`.
     fn history(
         &self,
         before: &[Table<'_>],
         message: &Message<'_>,
         properties: &Properties<'_>,
-    ) -> OwnedValue {
+    ) -> Option<Vec<u8>> {
         let is_again = |entry: &&Table<'_>| {
             text(**entry, "queue") == self.queue.as_bytes()
                 && text(**entry, "reason") == self.reason.name().as_bytes()
         };
         let latest = match before.iter().find(is_again) {
             Some(entry) => counted_once_more(entry),
-            None => self.entry(message, properties),
+            None => self.entry(message, properties)?,
         };
-        let others = before.iter().filter(|entry| !is_again(entry));
-        let all = std::iter::once(latest).chain(others.map(Table::to_owned_table));
-        OwnedValue::Array(all.map(OwnedValue::Table).collect())
+        let others = before.iter().filter(|entry| !is_again(entry)).copied();
+        Some(encoded(
+            std::iter::once(latest.as_table())
+                .chain(others)
+                .map(Value::Table),
+        ))
     }
 
-    fn entry(&self, message: &Message<'_>, properties: &Properties<'_>) -> OwnedTable {
-        let mut entry = OwnedTable::new();
+    fn entry(&self, message: &Message<'_>, properties: &Properties<'_>) -> Option<TableBuilder> {
+        let mut entry = TableBuilder::with_capacity(HEADER_BYTES);
         if let Some(expiration) = properties.expiration {
-            entry.put("original-expiration", expiration.as_bytes());
-        }
-        let keys = open_keys(message, properties.headers.unwrap_or_default());
-        entry
-            .put("count", 1i64)
-            .put("reason", self.reason.name())
-            .put("queue", self.queue)
-            .put("time", OwnedValue::Timestamp(self.time_s))
-            .put("exchange", message.exchange)
-            .put(
-                "routing-keys",
-                keys.map(OwnedValue::from).collect::<Vec<_>>(),
+            entry.put_value(
+                b"original-expiration",
+                &Value::LongStr(expiration.as_bytes()),
             );
+        }
+        let keys =
+            encoded(open_keys(message, properties.headers.unwrap_or_default()).map(Value::LongStr));
         entry
+            .put_value(b"count", &Value::I64(1))
+            .put_value(b"reason", &Value::LongStr(self.reason.name().as_bytes()))
+            .put_value(b"queue", &Value::LongStr(self.queue.as_bytes()))
+            .put_value(b"time", &Value::Timestamp(self.time_s))
+            .put_value(b"exchange", &Value::LongStr(message.exchange))
+            .put_value(b"routing-keys", &Value::Array(Array::parse(&keys).ok()?));
+        Some(entry)
     }
 
     fn summarize(&self, names: [&str; 3], exchange: &[u8], headers: &mut TableBuilder) {
@@ -189,14 +198,21 @@ impl<'a> Origin<'a> {
     }
 }
 
-fn counted_once_more(entry: &Table<'_>) -> OwnedTable {
-    let mut entry = entry.to_owned_table();
-    for (name, value) in &mut entry.entries {
-        if let (b"count", OwnedValue::I64(count)) = (&name[..], value) {
+fn counted_once_more(entry: &Table<'_>) -> TableBuilder {
+    let mut counted = TableBuilder::with_capacity(entry.as_bytes().len());
+    for (name, mut value) in entry.iter() {
+        if let (b"count", Value::I64(count)) = (name.as_bytes(), &mut value) {
             *count = count.saturating_add(1);
         }
+        counted.put_value(name.as_bytes(), &value);
     }
-    entry
+    counted
+}
+
+fn encoded<'a>(elements: impl Iterator<Item = Value<'a>>) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(HEADER_BYTES);
+    elements.for_each(|element| element.encode(&mut bytes));
+    bytes
 }
 
 /// The routing keys that consumers may know: all but those of `BCC`.
@@ -221,7 +237,7 @@ fn texts<'a>(table: Table<'a>, name: &'static str) -> impl Iterator<Item = &'a [
 
 fn elements<'a>(table: Table<'a>, name: &'static str) -> impl Iterator<Item = Value<'a>> {
     let Some(Value::Array(array)) = table.get(name) else {
-        return warren_protocol::Array::EMPTY.iter();
+        return Array::EMPTY.iter();
     };
     array.iter()
 }
@@ -242,6 +258,7 @@ mod tests {
     use super::*;
     use crate::headers::presented;
     use crate::testing::{headers_of, plain};
+    use warren_protocol::OwnedValue;
 
     fn die(record: &[u8], queue: &str, reason: Reason, key: Option<&str>) -> Letter {
         let routing_key = key.map(Vec::from);

@@ -20,11 +20,16 @@
 //! refused 10 session (24) batch (8) runs (4) run*             items of the next batch that full queues refused, see `crate::refusals`
 //! paused  11 queue (8) paused (1)
 //! active  12 queue (8) session (24) consumer (4)              the single active consumer
+//!
+//! from level 4 on:
+//! cause   13 cause (1)                                        of `settled` and `marked` behind it
+//! unused  14 queue (8) milliseconds (8)                       for so long at least
 //! ```
 //! Numbers are little endian. A message is written once, however many queues of the shard it goes to, and stays where it is: a queue's index names the
 //! entry, the run's first item and the block.
 //! Invariant: [`Reader`] checks every length, so that a damaged entry is an error and never a panic.
 
+use crate::cause::Cause;
 use crate::codec::{Read, put_consumer, put_session, put_u32, put_u64};
 use crate::mark::Mark;
 use crate::refusals::Refused;
@@ -45,6 +50,8 @@ const MARKED: u8 = 9;
 const REFUSED: u8 = 10;
 const PAUSED: u8 = 11;
 const ACTIVE: u8 = 12;
+const CAUSE: u8 = 13;
+const UNUSED: u8 = 14;
 /// Bytes of a batch's head behind its kind.
 const HEAD: usize = 24 + 8 + 4 * 4;
 const RUN: usize = 12;
@@ -102,6 +109,10 @@ pub enum Op<'a> {
     Paused(QueueId, bool),
     /// A queue has another single active consumer.
     Active(QueueId, ConsumerId),
+    /// The settlements and marks behind this have that cause.
+    Cause(Cause),
+    /// A queue has been unused for so many milliseconds.
+    Unused(QueueId, u64),
 }
 
 /// A batch as it lies in its entry.
@@ -162,6 +173,8 @@ pub struct Builder {
     bytes: Vec<u8>,
     /// The time that the entry has said last.
     time_ms: u64,
+    /// And the cause.
+    cause: Option<Cause>,
 }
 
 impl Builder {
@@ -302,6 +315,20 @@ impl Builder {
         put_consumer(bytes, consumer);
     }
 
+    /// The settlements and marks that follow have this cause.
+    pub fn cause(&mut self, cause: Cause) {
+        if self.cause.replace(cause) != Some(cause) {
+            self.op(CAUSE).push(cause as u8);
+        }
+    }
+
+    /// A queue has been unused for so long.
+    pub fn unused(&mut self, queue: QueueId, unused_ms: u64) {
+        let bytes = self.op(UNUSED);
+        put_u64(bytes, queue.0);
+        put_u64(bytes, unused_ms);
+    }
+
     /// The entry; the builder is empty afterwards.
     pub fn take(&mut self) -> Bytes {
         std::mem::take(self).bytes.into()
@@ -420,6 +447,8 @@ impl<'a> Reader<'a> {
             [REFUSED] => Op::Refused(self.read(Read::session)?, self.read(Refused::decode)?),
             [PAUSED] => Op::Paused(QueueId(self.read(Read::u64)?), self.read(Read::flag)?),
             [ACTIVE] => Op::Active(QueueId(self.read(Read::u64)?), self.read(Read::consumer)?),
+            [CAUSE] => Op::Cause(*Cause::ALL.get(usize::from(self.take(1)?[0])).ok_or(bad)?),
+            [UNUSED] => Op::Unused(QueueId(self.read(Read::u64)?), self.read(Read::u64)?),
             _ => return Err(bad),
         })
     }

@@ -2,6 +2,7 @@
 //! changes. `golden.txt` has one line for each; a new form gets a new line.
 
 use crate::calls::*;
+use crate::cause::Cause;
 use crate::entry::{Builder, Span};
 use crate::mark::{Mark, Reason, State};
 use crate::refusals::Refused;
@@ -21,11 +22,11 @@ const SESSION: SessionId = SessionId {
 };
 
 fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
-    let record = Draft {
+    let draft = Draft {
         priority: Some(4),
         ..plain(1).living(9).with("x-delay", 5)
-    }
-    .record();
+    };
+    let record = draft.record();
     let items = [(QUEUE, 0, record.len() as u32); 3].into_iter();
     let span = |position| Span {
         queue: QUEUE,
@@ -67,6 +68,15 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
         },
     );
     let (third_entry, third_index, refusals) = apply(entry.take());
+    for cause in Cause::ALL {
+        entry.cause(cause);
+    }
+    entry.settled(&Span {
+        count: 4,
+        ..span(3)
+    });
+    entry.unused(QUEUE, 9);
+    let (fourth_entry, fourth_index, _) = apply(entry.take());
     vec![
         ("entry-1", first_entry),
         ("index-1", first_index),
@@ -74,6 +84,9 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
         ("index-3", third_index),
         ("refusals-3", refusals),
         ("stored-3", crate::stored::value(record.into(), 1000).into()),
+        ("record-4", draft.long_record()),
+        ("entry-4", fourth_entry),
+        ("index-4", fourth_index),
     ]
 }
 
@@ -158,6 +171,16 @@ fn calls() -> Vec<(&'static str, Vec<u8>)> {
                 consumer,
                 positions: vec![10],
                 timeout_ms: 9,
+            }),
+        ),
+        (
+            "ages-4",
+            ask(Ask::Ages {
+                consumer,
+                ages: vec![Age {
+                    position: 10,
+                    held_ms: 9,
+                }],
             }),
         ),
     ]

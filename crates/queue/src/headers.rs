@@ -7,6 +7,8 @@ use warren_model::head::{Flags, delay_ms};
 use warren_model::message::Message;
 use warren_protocol::{OwnedValue, Properties, Table, TableBuilder};
 
+/// Room for the usual headers of a dead letter, so that they are written without growing.
+pub(crate) const HEADER_BYTES: usize = 512;
 const DELIVERY_COUNT: &str = "x-delivery-count";
 const ACQUIRED_COUNT: &str = "x-acquired-count";
 
@@ -44,7 +46,7 @@ pub(crate) fn carried_over(
     flags: Flags,
     is_left_out: impl Fn(&[u8]) -> bool,
 ) -> TableBuilder {
-    let mut kept = TableBuilder::new();
+    let mut kept = TableBuilder::with_capacity(HEADER_BYTES);
     for (name, value) in headers.unwrap_or_default().iter() {
         let name = name.as_bytes();
         if let Some(header) = flags
@@ -68,7 +70,8 @@ pub(crate) fn record_of(
     headers: &TableBuilder,
 ) -> Vec<u8> {
     let headers = headers.as_table();
-    let mut encoded = Vec::with_capacity(message.properties.len() + headers.as_bytes().len());
+    let mut encoded =
+        Vec::with_capacity(message.properties.len() + size_of::<u32>() + headers.as_bytes().len());
     let headers = Some(headers);
     Properties {
         headers,

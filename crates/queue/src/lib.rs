@@ -13,6 +13,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod calls;
+pub mod cause;
 mod codec;
 pub mod death;
 pub mod entry;

@@ -4,6 +4,7 @@
 //! makes use. Equal entries make equal states on all replicas, except for where a message lies ([`crate::index::Location`]), which is each one's own matter.
 //! Invariant: a batch is applied once, however often it is in the log: its number follows the session's last one, or it is passed over.
 
+use crate::cause::Cause;
 use crate::entry::{BadEntry, Op, Reader, Run, Span, record_at};
 use crate::index::{Index, Location, Traits};
 use crate::mark::Mark;
@@ -29,6 +30,8 @@ pub enum Effect {
     Settled(Span),
     /// Messages have got a mark.
     Marked(Span, Mark),
+    /// The cause for which messages are settled or marked.
+    Caused(Span, Cause),
     /// A session's batch of this number is applied.
     Applied(SessionId, u64),
     /// A session's batches are not counted any more.
@@ -126,9 +129,13 @@ impl Shard {
         effects: &mut impl FnMut(Effect),
     ) -> Result<(), BadEntry> {
         self.applied = index;
-        let mut at_ms = 0;
+        let (mut at_ms, mut cause) = (0, None);
         for op in Reader::new(entry) {
-            match op? {
+            let op = op?;
+            if let (Op::Settled(span) | Op::Marked(span, _), Some(cause)) = (&op, cause) {
+                effects(Effect::Caused(*span, cause));
+            }
+            match op {
                 Op::Batch(batch) => {
                     let last = self.sessions.entry(batch.session).or_default();
                     if batch.number != *last + 1 && !(planted!(GapAccepted) && batch.number > *last)
@@ -173,6 +180,8 @@ impl Shard {
                         .set_delivered_to(position);
                     effects(Effect::DeliveredTo(queue, position));
                 }
+                Op::Cause(next) => cause = Some(next),
+                Op::Unused(queue, ms) => self.queues.entry(queue).or_default().set_unused_ms(ms),
                 Op::Time(time) => at_ms = time,
                 Op::Marked(span, mark) => {
                     if let Some(index) = self.queues.get_mut(&span.queue) {
@@ -275,6 +284,7 @@ mod tests {
                     Effect::Gone(_)
                     | Effect::Settled(_)
                     | Effect::Marked(..)
+                    | Effect::Caused(..)
                     | Effect::DeliveredTo(..) => format!("{effect:?}"),
                 });
             }

@@ -1,6 +1,6 @@
 //! Seeded numbers and messages for this crate's tests.
 
-use warren_model::head::Flags;
+use warren_model::head::{Flags, Head};
 use warren_model::message::Message;
 use warren_protocol::{OwnedTable, OwnedValue, Properties, ShortStr, Table};
 
@@ -51,6 +51,15 @@ impl Draft {
             ttl_ms: Some(ttl_ms),
             ..self
         }
+    }
+
+    /// The record as it is written from level 4 on.
+    pub(crate) fn long_record(&self) -> Vec<u8> {
+        let mut record = self.record();
+        if let Some(head) = Some(Head::of(&record)).filter(Head::is_long) {
+            head.write(&mut record, 0);
+        }
+        record
     }
 
     pub(crate) fn record(&self) -> Vec<u8> {

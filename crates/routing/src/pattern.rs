@@ -110,6 +110,9 @@ mod tests {
     fn a_match_that_takes_too_many_tries_is_none() {
         let name = "a".repeat(255);
         assert!(!fits(r"^(?=(a+)+$)(a*)*\2b$", &name));
+        // The second branch fits, once the first has been tried in all its ways.
+        let late = r"^(?:(a+)+\1b|a+)$";
+        assert!(fits(late, &name[..4]) && !fits(late, &name[..16]));
         assert!(fits(r"^(?:(?!error|retry).)*$", &name));
         assert!(fits(r"(?<!b).*a(?!b)$", &name));
     }

@@ -22,7 +22,8 @@ use warren_model::{Level, Refusal};
 use warren_protocol::{Table as FieldTable, TableBuilder, Value};
 
 /// Keys of which the lower one applies.
-const BOUNDS: [&[u8]; 9] = [
+const BOUNDS: [&[u8]; 10] = [
+    b"consumer-disconnected-timeout",
     b"consumer-timeout",
     b"message-ttl",
     b"expires",

@@ -99,7 +99,8 @@ impl QueueType {
         let later = OF_ALL_TYPES
             .iter()
             .filter(move |_| level >= Level::QUEUE_RULES);
-        self.arguments.iter().chain(later).copied()
+        let latest = (level >= Level::CAUSES).then_some("x-consumer-disconnected-timeout");
+        self.arguments.iter().chain(later).copied().chain(latest)
     }
 }
 
@@ -253,6 +254,7 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
         | "x-max-length-bytes"
         | "x-max-in-memory-length"
         | "x-max-in-memory-bytes"
+        | "x-consumer-disconnected-timeout"
         | "x-consumer-timeout" => not_negative(value).map(drop),
         "x-max-priority" => match not_negative(value)? {
             priority if priority > PRIORITY_MAX => {

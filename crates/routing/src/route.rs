@@ -2,11 +2,12 @@
 //!
 //! Flow: exchanges to visit wait on a stack; each is visited once, so cycles end. An exchange that finds no binding for the message passes it to
 //! its alternate exchange. An alternate that does not exist is passed over; it is looked up by name each time, so it works as soon as it exists.
+//! Exchanges that delay come last, so a queue is behind one only if no other way leads to it.
 //! Invariant: each queue at most once, in the order of ids, whatever the history of the table.
 //! Cost: what the visited exchanges' matchers cost; no allocation once the caller's [`Route`] has grown to its usual size.
 
 use crate::bindings::End;
-use crate::exchange::{BadProperties, Lookup, Message, Scratch};
+use crate::exchange::{BadProperties, Lookup, Matcher, Message, Scratch};
 use crate::hash::NumberSet;
 use crate::table::Table;
 use crate::text;
@@ -33,10 +34,20 @@ pub struct Route {
     pub queues: Vec<Target>,
     /// Whether the result depends on the exchange and the keys alone, so that it may be kept for as long as the table does not change.
     pub cacheable: bool,
+    /// Those of the queues that lie behind an exchange of the type `x-delayed-message`.
+    delayed: Vec<QueueId>,
+    delaying: Vec<u32>,
     hits: Vec<End>,
     waiting: Vec<u32>,
     visited: NumberSet,
     scratch: Scratch,
+}
+
+impl Route {
+    /// Whether the header `x-delay` counts on the way to one of the queues.
+    pub fn is_delayed(&self, queue: QueueId) -> bool {
+        self.delayed.binary_search(&queue).is_ok()
+    }
 }
 
 /// A queue that a message goes to.
@@ -119,6 +130,8 @@ impl Table {
         out: &mut Route,
     ) -> Result<(), RouteError> {
         out.queues.clear();
+        out.delayed.clear();
+        out.delaying.clear();
         out.cacheable = true;
         out.hits.clear();
         let (vhost, first) = entrance?;
@@ -133,8 +146,32 @@ impl Table {
         out.waiting.push(first);
         let message = Message::new(publish.routing_keys, publish.properties);
         while let Some(slot) = out.waiting.pop() {
-            self.visit(slot, &message, out)?;
+            if matches!(self.exchanges[slot].matcher, Matcher::Delayed(_)) {
+                out.delaying.push(slot);
+            } else {
+                self.visit(slot, &message, out)?;
+            }
         }
+        self.collect(out);
+        if !out.delaying.is_empty() {
+            self.route_delayed(&message, out)?;
+        }
+        Ok(())
+    }
+
+    fn route_delayed(&self, message: &Message<'_>, out: &mut Route) -> Result<(), RouteError> {
+        out.hits.clear();
+        out.waiting.append(&mut out.delaying);
+        while let Some(slot) = out.waiting.pop() {
+            self.visit(slot, message, out)?;
+        }
+        let ids = out
+            .hits
+            .iter()
+            .filter_map(|hit| Some(self.queues[hit.as_queue()?].id));
+        let is_new = |id: &QueueId| out.queues.binary_search_by_key(id, |q| q.id).is_err();
+        out.delayed.extend(ids.filter(is_new));
+        out.delayed.sort_unstable();
         self.collect(out);
         Ok(())
     }

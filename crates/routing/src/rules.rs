@@ -27,7 +27,7 @@ enum Merge {
     ArgumentOnly,
 }
 
-const KEYS: [(&str, Merge); 17] = [
+const KEYS: [(&str, Merge); 18] = [
     ("message-ttl", Merge::Lower),
     ("expiry", Merge::Argument),
     ("expires", Merge::Lower),
@@ -44,6 +44,7 @@ const KEYS: [(&str, Merge); 17] = [
     ("delayed-retry-max", Merge::Lower),
     ("delayed-retry-multiplier", Merge::Argument),
     ("consumer-timeout", Merge::Lower),
+    ("consumer-disconnected-timeout", Merge::Lower),
     ("single-active-consumer", Merge::ArgumentOnly),
 ];
 
@@ -144,6 +145,7 @@ impl<'a> Given<'a> {
             delivery_limit: limit.and_then(|limit| u32::try_from(limit).ok()),
             retry: self.retry(),
             consumer_timeout_ms: self.number("consumer-timeout"),
+            disconnected_timeout_ms: self.number("consumer-disconnected-timeout"),
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
         }
     }

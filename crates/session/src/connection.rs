@@ -34,7 +34,7 @@ const BACKLOG_MAX: usize = 1024 * 1024;
 pub enum Phase {
     /// Waits for the protocol header.
     Header,
-    /// Waits for connection.start-ok.
+    /// Waits for connection.start-ok, or for the answer to its challenge.
     StartOk,
     /// Waits for the host's verdict on the login; the client is not listened to meanwhile.
     Login,
@@ -109,6 +109,8 @@ pub struct Session {
     pub(crate) mechanism: String,
     /// The user that the client's certificate stands for: it may log in with EXTERNAL.
     pub(crate) certified: Option<String>,
+    /// The user whose password connection.secure has asked for.
+    pub(crate) challenged: Option<Vec<u8>>,
     /// A login was refused, for the log.
     pub(crate) refused_login: Option<String>,
     pub(crate) login_verdict: Option<bool>,
@@ -159,6 +161,7 @@ impl Session {
             client_properties: Vec::new(),
             mechanism: String::new(),
             certified: None,
+            challenged: None,
             refused_login: None,
             login_verdict: None,
         }
@@ -628,7 +631,13 @@ impl Session {
             ));
         }
         match (self.phase, Method::decode(frame.payload)?) {
-            (Phase::StartOk, Method::ConnectionStartOk(m)) => self.start_ok(&m, host),
+            (Phase::StartOk, Method::ConnectionStartOk(m)) if self.challenged.is_none() => {
+                self.start_ok(&m, host)
+            }
+            (Phase::StartOk, Method::ConnectionSecureOk(m)) if self.challenged.is_some() => {
+                self.secure_ok(m.response, host);
+                Ok(())
+            }
             (Phase::TuneOk, Method::ConnectionTuneOk(m)) => self.tune_ok(&m),
             (Phase::Open, Method::ConnectionOpen(m)) => self.connection_open(&m, host),
             (_, Method::ConnectionClose(_)) => {

@@ -220,7 +220,9 @@ impl Session {
             }
         }
         if !entry.no_ack {
-            channel.unacked.push(tag, d.consumer, d.position);
+            channel
+                .unacked
+                .push(tag, d.consumer, d.position, host.now_ms());
             entry.unacked += 1;
             channel.shared.used += 1;
         }
@@ -274,7 +276,7 @@ impl Session {
             }
         });
         if !no_ack {
-            ch.unacked.push(tag, consumer, got.position);
+            ch.unacked.push(tag, consumer, got.position, host.now_ms());
             if let Some(entry) = core.consumers.get_mut(&consumer) {
                 entry.unacked += 1;
             }
@@ -299,12 +301,13 @@ impl Session {
         self.reply(channel, id, Reply::Done, host);
     }
 
-    /// Everything that waits for an acknowledgement: consumer and position, for a queue's new leader that does not know.
-    pub fn each_held(&self, mut each: impl FnMut(u32, u64)) {
+    /// Everything that waits for an acknowledgement: consumer, position and time of delivery, for a
+    /// queue's new leader that does not know.
+    pub fn each_held(&self, mut each: impl FnMut(u32, u64, u64)) {
         for channel in self.channels.iter() {
             let held = channel.unacked.iter().filter(|u| u.position != NOT_HELD);
             for unacked in held {
-                each(unacked.consumer, unacked.position);
+                each(unacked.consumer, unacked.position, unacked.since_ms);
             }
         }
     }

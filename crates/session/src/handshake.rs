@@ -34,16 +34,16 @@ impl Session {
         // show a certificate for the sake of TLS alone.
         let certified = self.certified.as_ref();
         let may_be_external = certified.is_some_and(|user| host.admit(user).is_ok());
+        let mut mechanisms = vec!["PLAIN", "AMQPLAIN"];
+        mechanisms.extend(self.limits.rabbit_cr_demo.then_some("RABBIT-CR-DEMO"));
+        mechanisms.extend(may_be_external.then_some("EXTERNAL"));
+        let mechanisms = mechanisms.join(" ");
         let properties = server_properties(&self.identity).to_bytes();
         let start = wire::ConnectionStart {
             version_major: 0,
             version_minor: 9,
             server_properties: Table::parse(&properties).unwrap_or(Table::EMPTY),
-            mechanisms: if may_be_external {
-                b"PLAIN AMQPLAIN EXTERNAL"
-            } else {
-                b"PLAIN AMQPLAIN"
-            },
+            mechanisms: mechanisms.as_bytes(),
             locales: b"en_US",
         };
         Method::ConnectionStart(start).write(0, &mut self.core.out);
@@ -73,6 +73,13 @@ impl Session {
         let credentials = match (m.mechanism.as_bytes(), &self.certified) {
             (b"PLAIN", _) => wire::parse_plain(m.response),
             (b"AMQPLAIN", _) => wire::parse_amqplain(m.response),
+            (b"RABBIT-CR-DEMO", _) if self.limits.rabbit_cr_demo => {
+                self.challenged = Some(m.response.to_vec());
+                let challenge = b"Please tell me your password";
+                Method::ConnectionSecure(wire::ConnectionSecure { challenge })
+                    .write(0, &mut self.core.out);
+                return Ok(());
+            }
             (b"EXTERNAL", Some(user)) => {
                 self.core.user.clone_from(user);
                 let verdict = host.admit(user);
@@ -86,10 +93,23 @@ impl Session {
                 return Err(Fault::Connection(COMMAND_INVALID, text));
             }
         };
+        self.log_in(credentials, host);
+        Ok(())
+    }
+
+    pub(crate) fn secure_ok(&mut self, response: &[u8], host: &mut impl Host) {
+        let user = self.challenged.take();
+        self.log_in(
+            user.as_deref()
+                .zip(response.strip_prefix(b"My password is ")),
+            host,
+        );
+    }
+
+    fn log_in(&mut self, credentials: Option<(&[u8], &[u8])>, host: &mut impl Host) {
         let Some((user, password)) = credentials else {
-            let why = format!("malformed response for mechanism {}", m.mechanism);
-            self.logged_in(Err(why), host);
-            return Ok(());
+            let why = format!("malformed response for mechanism {}", self.mechanism);
+            return self.logged_in(Err(why), host);
         };
         // What a client makes up must not fill the log.
         let shown = &user[..user.len().min(USER_BYTES_MAX)];
@@ -99,14 +119,12 @@ impl Session {
                 "the user's name has {} bytes: nobody's is so long",
                 user.len()
             );
-            self.logged_in(Err(why), host);
-            return Ok(());
+            return self.logged_in(Err(why), host);
         }
         self.phase = Phase::Login;
         if let Some(verdict) = host.authenticate(user, password) {
             self.login_checked(verdict, host);
         }
-        Ok(())
     }
 
     /// The host's verdict on a login that took time; the error is for the log. Then go on with [`Session::input`].

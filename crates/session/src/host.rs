@@ -145,6 +145,8 @@ pub struct Got<'a> {
 pub trait Host {
     /// Who this session is.
     fn session(&self) -> SessionId;
+    /// Milliseconds since some start, never set back.
+    fn now_ms(&self) -> u64;
     /// 22 characters that no other call has returned, for server-made names.
     fn unique(&mut self) -> String;
     /// Checks a login. `None`: it takes time, and the verdict comes through [`crate::Session::login_checked`]. The error is for the log: a client learns only

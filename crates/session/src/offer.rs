@@ -22,6 +22,8 @@ pub struct Limits {
     pub frame_max: u32,
     /// Largest frame before tuning, which has the login and the client's properties.
     pub initial_frame_max: u32,
+    /// The login mechanism `RABBIT-CR-DEMO` is offered.
+    pub rabbit_cr_demo: bool,
     /// Suggested heartbeat, in seconds; 0: none.
     pub heartbeat_s: u16,
     /// Largest message body in bytes.
@@ -35,6 +37,7 @@ impl Default for Limits {
             channel_max: 2047,
             frame_max: 131_072,
             initial_frame_max: 65_536,
+            rabbit_cr_demo: false,
             heartbeat_s: 60,
             message_max: 16 * 1024 * 1024,
         }

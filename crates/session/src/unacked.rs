@@ -11,6 +11,8 @@ pub(crate) struct Unacked {
     pub(crate) tag: u64,
     pub(crate) consumer: u32,
     pub(crate) position: u64,
+    /// By [`crate::Host::now_ms`].
+    pub(crate) since_ms: u64,
     settled: bool,
 }
 
@@ -27,11 +29,12 @@ pub(crate) struct UnackedTags {
 
 impl UnackedTags {
     #[inline]
-    pub(crate) fn push(&mut self, tag: u64, consumer: u32, position: u64) {
+    pub(crate) fn push(&mut self, tag: u64, consumer: u32, position: u64, since_ms: u64) {
         self.list.push_back(Unacked {
             tag,
             consumer,
             position,
+            since_ms,
             settled: false,
         });
     }
@@ -166,7 +169,7 @@ mod tests {
     fn tags_are_taken_once_and_a_straggler_pins_nothing() {
         let mut u = UnackedTags::default();
         for tag in 1..=10_000 {
-            u.push(tag, 1, tag + 5);
+            u.push(tag, 1, tag + 5, 0);
         }
         assert_eq!(u.take(3).map(|u| u.position), Some(8));
         assert_eq!(u.take(3), None);
@@ -186,11 +189,11 @@ mod tests {
     fn what_is_lost_is_settled_to_no_effect() {
         let mut u = UnackedTags::default();
         for (tag, consumer, position) in [(1, 1, 5), (2, 2, 5), (3, 1, 6)] {
-            u.push(tag, consumer, position);
+            u.push(tag, consumer, position, 0);
         }
         u.lose(1, &[5]);
         // It may come again, as another delivery.
-        u.push(4, 1, 5);
+        u.push(4, 1, 5, 0);
         let positions: Vec<u64> = u.iter().map(|u| u.position).collect();
         assert_eq!(positions, [NOT_HELD, 5, 6, 5]);
         assert_eq!(u.take(1).map(|u| u.position), Some(NOT_HELD));

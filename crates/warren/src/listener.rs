@@ -75,10 +75,10 @@ async fn serve_one(node: Arc<Node>, stream: TcpStream, peer: SocketAddr, kind: K
         Kind::Plain => node.serve_from(stream, origin).await,
         Kind::Tls(tls) => match tls.accept(stream).await {
             Ok(stream) => {
-                let is_user = |name: &str| node.admit(name, peer.ip()).is_ok();
+                let is_user = |name: &str| node.access().admit(name, peer.ip()).is_ok();
                 let tls = tls.peer(&stream, is_user);
                 let user = tls.user.as_deref();
-                if let Some(Err(why)) = user.map(|user| node.admit(user, peer.ip())) {
+                if let Some(Err(why)) = user.map(|user| node.access().admit(user, peer.ip())) {
                     tracing::info!(%peer, why, "the client's certificate is no login, and EXTERNAL is not offered to it");
                 }
                 let tls = Some(tls);

@@ -117,7 +117,11 @@ async fn serve_one(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::Result<(
         peer: String::new(),
         via: "local",
     };
-    let answer = match node.recover_administrator(&name, &password, who).await {
+    let answer = match node
+        .access()
+        .recover_administrator(&name, &password, who)
+        .await
+    {
         Ok(done) => {
             tracing::warn!(
                 uid,

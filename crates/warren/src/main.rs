@@ -389,7 +389,7 @@ async fn storage_damage(node: &Arc<Node>, file: &File) -> StorageError {
             "there is no other node to restore it from"
         } else if heal::was_set_aside(&file.node.data_dir) {
             "damaged data was set aside here before: look at the disk, and remove that folder"
-        } else if !node.is_dispensable().await {
+        } else if !node.placement().is_dispensable().await {
             "the others cannot do without this node yet: once all are up and have caught up, it restores itself from them"
         } else {
             return damage;
@@ -567,6 +567,7 @@ fn node_config(file: &File, files: Files, tls: Tls) -> Config {
                 channel_max: limits.channel_max,
                 frame_max: limits.frame_max,
                 initial_frame_max: limits.initial_frame_max,
+                rabbit_cr_demo: limits.rabbit_cr_demo,
                 heartbeat_s: limits.heartbeat_s,
                 message_max: limits.message_bytes_max,
             },

@@ -115,7 +115,7 @@ async fn a_node_that_knows_less_than_its_cluster_is_not_let_in() {
     };
     let refused = world.at("a").admit(&older).unwrap_err();
     assert!(
-        refused.contains("'old'") && refused.contains("level 3"),
+        refused.contains("'old'") && refused.contains(&format!("level {}", Level::NEWEST)),
         "{refused}"
     );
     let newer = warren_transport::Hello {

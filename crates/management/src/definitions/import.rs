@@ -121,7 +121,7 @@ async fn carry_out(node: &Arc<Node>, who: Who, definitions: Definitions) -> Resu
     } = definitions;
     for (place, password) in passwords {
         if let Some(Definition::User(user)) = all.get_mut(place) {
-            node.set_password(user, &password).await;
+            node.access().set_password(user, &password).await;
         }
     }
     for _ in 0..TRIES {

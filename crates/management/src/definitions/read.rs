@@ -16,6 +16,7 @@ use crate::{
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use warren_model::command::{
     Binding, DeclareExchange, Destination, ParameterKey, Place, User, VhostDetails,
 };
@@ -57,7 +58,7 @@ struct Reader<'a> {
 
 /// Reads definitions, and notes what cannot be read; of `ignored` lists nothing is looked at.
 pub(super) fn definitions(
-    node: &Node,
+    node: &Arc<Node>,
     body: Body,
     vhost: Option<&str>,
     ignored: &[&str],
@@ -176,7 +177,7 @@ impl Definitions {
     }
 
     /// Returns what sets the limits that the rows name.
-    fn add_users(&mut self, reader: &mut Reader<'_>, node: &Node) -> Vec<Command> {
+    fn add_users(&mut self, reader: &mut Reader<'_>, node: &Arc<Node>) -> Vec<Command> {
         let users = reader.list("users", |body| {
             let (user, password) = user(node, body)?;
             let given = body.0.get("limits").unwrap_or(&Value::Null);
@@ -358,7 +359,7 @@ fn said_of_vhost(vhost: &str, body: &Body) -> Result<Vec<Definition>, Error> {
     Ok(details.into_iter().chain(defined(protection)).collect())
 }
 
-fn user(node: &Node, body: &Body) -> Result<(User, Option<String>), Error> {
+fn user(node: &Arc<Node>, body: &Body) -> Result<(User, Option<String>), Error> {
     users::read(node, name(body)?, body)
 }
 

@@ -2,10 +2,11 @@
 
 use super::Family;
 use crate::exposition::Exposition;
+use std::sync::Arc;
 use warren_node::{ClassTraffic, LinkStatus, Node};
 
-pub(super) fn write(out: &mut Exposition, node: &Node) {
-    let links = node.links();
+pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
+    let links = node.operators().links();
     out.gauge("warren_links", "Links to other nodes", links.len());
     if links.is_empty() {
         return;

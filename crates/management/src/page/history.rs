@@ -58,7 +58,7 @@ pub(crate) async fn get(
     parameters: Parameters,
 ) -> Result<Json<Value>, Error> {
     let scope = Scope::asked(&node.metadata().table().read(), &access, &parameters)?;
-    let history = node.history();
+    let history = node.operators().history();
     let samples = history.iter().filter_map(|sample| {
         let figures = scope.figures(sample)?;
         Some(json!({

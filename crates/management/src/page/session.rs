@@ -68,6 +68,7 @@ pub(crate) async fn begin(
             Error::bad_request(format!("seconds must be from 1 to {LIFETIME_SECONDS_MAX}"))
         })?;
     let ticket = node
+        .access()
         .issue_ticket(&login.user, &login.password, Duration::from_secs(seconds))
         .map_err(|error| Error::unavailable(format!("no token can be drawn: {error}")))?;
     let answer = json!({"token": ticket.text(), "seconds": seconds});
@@ -78,7 +79,7 @@ pub(crate) async fn begin(
 pub(crate) async fn end(State(node): Shared, headers: HeaderMap) -> Result<StatusCode, Error> {
     let ticket = ticket(&headers)
         .ok_or_else(|| Error::bad_request("only a login with a token can be ended"))?;
-    node.revoke_ticket(&ticket, PEERS_DEADLINE).await?;
+    node.access().revoke_ticket(&ticket, PEERS_DEADLINE).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

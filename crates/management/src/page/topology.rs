@@ -51,8 +51,8 @@ pub(crate) async fn get(
 ) -> Json<Value> {
     let (mut bindings, counts, (published, _)) = tokio::join!(
         bindings::copied(&node, &vhost, Wanted::All),
-        node.queue_counts(None, PEERS_DEADLINE),
-        node.exchange_stats(None, PEERS_DEADLINE),
+        node.operators().queue_counts(None, PEERS_DEADLINE),
+        node.operators().exchange_stats(None, PEERS_DEADLINE),
     );
     let part = parameters.get("name").unwrap_or_default().to_lowercase();
     let draw = move || {

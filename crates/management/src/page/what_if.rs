@@ -14,7 +14,7 @@ pub(crate) async fn get(
     State(node): Shared,
     Names(name): Names<String>,
 ) -> Result<Json<Value>, Error> {
-    let observed = node.processes(PEERS_DEADLINE).await;
+    let observed = node.operators().processes(PEERS_DEADLINE).await;
     let members = node.metadata().status().members;
     let voters: Vec<NodeId> = members.iter().filter(|m| m.voter).map(|m| m.node).collect();
     let table = node.metadata().table().read();

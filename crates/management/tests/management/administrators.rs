@@ -103,6 +103,7 @@ async fn there_is_a_way_back() {
 
     let recover = |name: &'static str, password: &'static str| {
         api.node
+            .access()
             .recover_administrator(name, password, Who::default())
     };
     for (name, password) in [("", "x"), ("heir", "")] {

@@ -344,7 +344,7 @@ async fn publishes_are_refused_while_publishers_are_blocked() {
     .await;
     api.put("queues/%2F/q", json!({})).await;
     publish(&api, DEFAULT, message("q", &"x".repeat(2000))).await;
-    assert!(api.node.alarm());
+    assert!(api.node.alarms().alarm());
     let text = reason(&api, Method::POST, DEFAULT, message("q", "y"), 503).await;
     assert!(text.contains("low on memory"), "{text}");
     assert_eq!(get(&api, "q", 1, "ack_requeue_false").await.len(), 1);

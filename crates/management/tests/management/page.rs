@@ -79,9 +79,16 @@ async fn history_has_only_what_the_user_may_see() {
     guest
         .post("exchanges/%2F/amq.default/publish", message)
         .await;
-    tokio::spawn(guest.node.clone().record_history());
+    let node = guest.node.clone();
+    tokio::spawn(async move { node.operators().record_history().await });
     let sampled = async {
-        while guest.node.history().iter().all(|sample| sample.partial) {
+        while guest
+            .node
+            .operators()
+            .history()
+            .iter()
+            .all(|sample| sample.partial)
+        {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };

@@ -6,6 +6,7 @@
 //! ten milliseconds, so connections that are opened at several nodes in the same moment may pass it together; connections at nodes that are not linked do not count.
 //! Cost: a lock and a few look-ups when a connection or a channel is opened or closed; nothing per message.
 
+use crate::access::AccessControl;
 use crate::node::Node;
 use crate::wire::{ToNode, Usage};
 use parking_lot::Mutex;
@@ -216,24 +217,27 @@ fn not_allowed(text: String) -> Refusal {
     Refusal::new(530, text)
 }
 
-impl Node {
+impl AccessControl<'_> {
     /// Connections or channels have come or gone.
-    pub(crate) fn usage_changed(&self) {
-        if self.metadata().table().read().has_limits() {
-            self.in_use().kick();
+    pub(crate) fn usage_changed(self) {
+        if self.node.metadata().table().read().has_limits() {
+            self.node.access.in_use.kick();
         }
     }
 
     /// Tells a node that is linked now.
-    pub(crate) fn tell_usage(self: &Arc<Self>, peer: NodeId) {
-        let usage = self.usage();
+    pub(crate) fn tell_usage(self, peer: NodeId) {
+        let usage = self.limited_usage();
         if usage != Usage::default() {
-            self.send_to_node(peer, ToNode::Usage(usage));
+            self.node.send_to_node(peer, ToNode::Usage(usage));
         }
     }
 
-    fn usage(&self) -> Usage {
-        self.in_use().limited(&self.metadata().table().read())
+    fn limited_usage(self) -> Usage {
+        self.node
+            .access
+            .in_use
+            .limited(&self.node.metadata().table().read())
     }
 }
 
@@ -241,11 +245,11 @@ impl Node {
 pub(crate) async fn tell(node: Arc<Node>) {
     let mut told = Usage::default();
     loop {
-        node.in_use().changed.notified().await;
+        node.access.in_use.changed.notified().await;
         if node.is_stopping() {
             return;
         }
-        let usage = node.usage();
+        let usage = node.access().limited_usage();
         if usage != told {
             for peer in node.linked() {
                 node.send_to_node(peer, ToNode::Usage(usage.clone()));

@@ -2,12 +2,11 @@
 //!
 //! A login over HTTP counts with each request, since each brings a password. A session that the HTTP API opens for a request counts no second time.
 
-use crate::inquiry::Inquiry;
-use crate::node::Node;
+use crate::access::AccessControl;
+use crate::node::inquiry::Inquiry;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
@@ -69,29 +68,27 @@ impl LoginCounts {
     }
 }
 
-impl Node {
+impl AccessControl<'_> {
     /// Counts a login at this node.
-    pub fn count_login(&self, over: LoginOver, succeeded: bool) {
-        self.login_counts().count(over, succeeded);
+    pub fn count_login(self, over: LoginOver, succeeded: bool) {
+        self.node.access.login_counts.count(over, succeeded);
     }
 
     /// Logins at a node since its start, or since they were forgotten, by protocol; `None` if it does not answer in time.
     pub async fn logins_at(
-        self: &Arc<Self>,
+        self,
         node: NodeId,
         deadline: Duration,
     ) -> Option<BTreeMap<String, LoginCount>> {
-        self.ask(node, &Inquiry::Logins, Instant::now() + deadline)
+        self.node
+            .ask(node, &Inquiry::Logins, Instant::now() + deadline)
             .await
     }
 
     /// Lets a node count logins anew. `None` if it does not answer in time.
-    pub async fn forget_logins_at(
-        self: &Arc<Self>,
-        node: NodeId,
-        deadline: Duration,
-    ) -> Option<()> {
-        self.ask(node, &Inquiry::ForgetLogins, Instant::now() + deadline)
+    pub async fn forget_logins_at(self, node: NodeId, deadline: Duration) -> Option<()> {
+        self.node
+            .ask(node, &Inquiry::ForgetLogins, Instant::now() + deadline)
             .await
     }
 }

@@ -1,7 +1,7 @@
 //! Logins: who may log in from where, with a password that is checked where that does not hold anybody up.
 //!
-//! Flow: [`Node::begin_login`] lets in who was right a moment ago; everybody else goes on to
-//! [`Node::check_login`], and waits for one of a few places where passwords are hashed, on threads
+//! Flow: [`crate::AccessControl::begin_login`] lets in who was right a moment ago; everybody else goes on to
+//! [`crate::AccessControl::check_login`], and waits for one of a few places where passwords are hashed, on threads
 //! of their own, so that logins take no more than a part of the machine.
 //! Invariants:
 //! - A right password gets in, whatever else came from its address or in its user's name. Nothing
@@ -17,10 +17,10 @@
 //!   hash of user, password and stored hash under a key that this process has drawn, so that a
 //!   changed password or user is another login. Memory is bounded.
 
+use crate::access::AccessControl;
 use crate::access::credentials::{draw_salt, hash_in_vain, hash_password, verify_password};
 use crate::access::turns::Turns;
 use crate::access::wrong_logins::{Source, WrongLogins};
-use crate::node::Node;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -56,7 +56,7 @@ struct Remembered(Mutex<HashMap<[u8; 32], Instant>>);
 pub(crate) enum Begun {
     /// It is settled.
     Done(Result<(), String>),
-    /// The password has to be checked with [`Node::check_login`].
+    /// The password has to be checked with [`crate::AccessControl::check_login`].
     Check(Check),
 }
 
@@ -169,10 +169,10 @@ impl Logins {
     }
 }
 
-impl Node {
+impl AccessControl<'_> {
     /// Checks a login. The error says why not, for the log.
     pub async fn authenticate(
-        self: &Arc<Self>,
+        self,
         user: &[u8],
         password: &[u8],
         peer: IpAddr,
@@ -184,8 +184,8 @@ impl Node {
     }
 
     /// Begins a login.
-    pub(crate) fn begin_login(&self, user: &[u8], password: &[u8], peer: IpAddr) -> Begun {
-        let (logins, now) = (self.logins(), Instant::now());
+    pub(crate) fn begin_login(self, user: &[u8], password: &[u8], peer: IpAddr) -> Begun {
+        let (logins, now) = (&self.node.access.logins, Instant::now());
         let expected = self.expected_of(user, password, peer);
         let name = String::from_utf8_lossy(user).into_owned();
         if self.hashes_quickly()
@@ -213,22 +213,22 @@ impl Node {
     }
 
     /// In simulations, whose passwords are no secrets, and which have one thread.
-    fn hashes_quickly(&self) -> bool {
-        self.settings().password_hashing != PasswordHashing::Argon2id
+    fn hashes_quickly(self) -> bool {
+        self.node.settings().password_hashing != PasswordHashing::Argon2id
     }
 
-    fn has_many_wrong(&self, source: Source, now: Instant) -> bool {
-        let a_minute = self.settings().login_failures_a_minute;
-        let wrong = &self.logins().wrong_of_late;
+    fn has_many_wrong(self, source: Source, now: Instant) -> bool {
+        let a_minute = self.node.settings().login_failures_a_minute;
+        let wrong = &self.node.access.logins.wrong_of_late;
         wrong.are_many(source, a_minute, now)
     }
 
-    fn expected_of(&self, user: &[u8], password: &[u8], peer: IpAddr) -> Expected {
+    fn expected_of(self, user: &[u8], password: &[u8], peer: IpAddr) -> Expected {
         let Ok(name) = std::str::from_utf8(user) else {
             return Expected::Nothing("the user name is not UTF-8".to_owned());
         };
         let (hashing, hash) = {
-            let table = self.metadata().table().read();
+            let table = self.node.metadata().table().read();
             let Some(record) = table.user(name) else {
                 // What somebody makes up must not fill the log.
                 let shown: String = name.chars().take(NAME_SHOWN).collect();
@@ -246,14 +246,14 @@ impl Node {
     }
 
     /// Checks a login, when there is room for that. The error says why not, for the log.
-    pub(crate) async fn check_login(self: &Arc<Self>, check: Check) -> Result<(), String> {
-        let (wrong, source) = (&self.logins().wrong_of_late, check.source);
+    pub(crate) async fn check_login(self, check: Check) -> Result<(), String> {
+        let (wrong, source) = (&self.node.access.logins.wrong_of_late, check.source);
         let begun = Instant::now();
         let rank = wrong.rank(source, begun);
         wrong.count(source, begun);
         // That a password is wrong may be told from memory wherever it comes from.
-        let is_right =
-            !self.logins().wrong.has(&check.entry, begun) && self.is_right(&check, rank).await;
+        let is_right = !self.node.access.logins.wrong.has(&check.entry, begun)
+            && self.is_right(&check, rank).await;
         if is_right {
             wrong.forgive(source, Instant::now());
             return self.is_still(&check.user, check.expected.hash());
@@ -264,17 +264,17 @@ impl Node {
         Err(check.expected.refusal(&check.user))
     }
 
-    async fn is_right(self: &Arc<Self>, check: &Check, rank: u64) -> bool {
-        let turn = self.logins().places.wait(rank).await;
+    async fn is_right(self, check: &Check, rank: u64) -> bool {
+        let turn = self.node.access.logins.places.wait(rank).await;
         // Many may have waited with the same login.
-        if let Some(known) = self.logins().known(&check.entry, Instant::now()) {
+        if let Some(known) = self.node.access.logins.known(&check.entry, Instant::now()) {
             return known;
         }
-        let (node, entry) = (self.clone(), check.entry);
+        let (node, entry) = (self.node.clone(), check.entry);
         let (expected, password) = (check.expected.clone(), check.password.clone());
         let hash = move || {
             let is_right = expected.is_right(&password);
-            node.logins().remember(entry, is_right, Instant::now());
+            node.access.logins.remember(entry, is_right, Instant::now());
             // The place is taken until here, also if the client has left.
             drop(turn);
             is_right
@@ -283,8 +283,8 @@ impl Node {
     }
 
     /// Refuses a user who was changed while the password was checked.
-    fn is_still(&self, user: &str, hash: &[u8]) -> Result<(), String> {
-        let table = self.metadata().table().read();
+    fn is_still(self, user: &str, hash: &[u8]) -> Result<(), String> {
+        let table = self.node.metadata().table().read();
         let same = table.user(user).is_some_and(|u| u.password_hash == hash);
         if same {
             Ok(())
@@ -294,15 +294,20 @@ impl Node {
     }
 
     /// Checks a login of a client whose certificate stands for the user. The error says why not, for the log.
-    pub fn admit(&self, user: &str, peer: IpAddr) -> Result<(), String> {
-        if self.metadata().table().read().user(user).is_none() {
+    pub fn admit(self, user: &str, peer: IpAddr) -> Result<(), String> {
+        if self.node.metadata().table().read().user(user).is_none() {
             return Err(format!("there is no user '{user}'"));
         }
         self.may_come_from(user, peer)
     }
 
-    fn may_come_from(&self, user: &str, peer: IpAddr) -> Result<(), String> {
-        let only_loopback = self.settings().loopback_users.iter().any(|u| u == user);
+    fn may_come_from(self, user: &str, peer: IpAddr) -> Result<(), String> {
+        let only_loopback = self
+            .node
+            .settings()
+            .loopback_users
+            .iter()
+            .any(|u| u == user);
         if only_loopback && !peer.to_canonical().is_loopback() {
             return Err(format!("user '{user}' can only connect via localhost"));
         }
@@ -310,29 +315,29 @@ impl Node {
     }
 
     /// A record of a user who cannot log in with a password, for [`warren_model::Command::PutUser`].
-    pub fn new_user(&self, name: &str, tags: Vec<String>) -> User {
+    pub fn new_user(self, name: &str, tags: Vec<String>) -> User {
         User {
             name: name.to_owned(),
             password_hash: Vec::new(),
-            hashing: self.settings().password_hashing,
+            hashing: self.node.settings().password_hashing,
             tags,
         }
     }
 
     /// Gives a user this password; an empty one takes it away.
-    pub async fn set_password(self: &Arc<Self>, user: &mut User, password: &str) {
-        user.hashing = self.settings().password_hashing;
+    pub async fn set_password(self, user: &mut User, password: &str) {
+        user.hashing = self.node.settings().password_hashing;
         user.password_hash = Vec::new();
         if password.is_empty() {
             return;
         }
         let (hashing, password) = (user.hashing, password.as_bytes().to_vec());
-        let salt = draw_salt(hashing, &mut *self.random().lock());
+        let salt = draw_salt(hashing, &mut *self.node.random().lock());
         let hash = move || hash_password(hashing, salt, &password);
         user.password_hash = match hashing {
             PasswordHashing::SaltedSha256 | PasswordHashing::SaltedSha512 => hash(),
             PasswordHashing::Argon2id => {
-                let turn = self.logins().places.wait(0).await;
+                let turn = self.node.access.logins.places.wait(0).await;
                 let hash = move || {
                     let hash = hash();
                     drop(turn);

@@ -2,6 +2,7 @@
 //!
 //! Cost: a check is a map look-up, a string comparison and a match; the publish path asks once a remembered route.
 
+use crate::access::AccessControl;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
@@ -11,8 +12,6 @@ use warren_routing::{
     Pattern, Table, check_exchange_declared, check_exchange_deletion, check_not_default,
     check_queue_declared,
 };
-
-use crate::node::Node;
 
 /// What is done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -296,10 +295,10 @@ impl Permissions {
     }
 }
 
-impl Node {
+impl AccessControl<'_> {
     /// Refuses (403) what a user may not publish.
     pub fn check_publish(
-        &self,
+        self,
         table: &Table,
         user: &str,
         vhost: &str,
@@ -310,14 +309,14 @@ impl Node {
     }
 
     /// Whether a user's messages do not go to a queue that they are routed to, because it may not write to that: never without write checks on queues.
-    pub fn leaves_out(&self, table: &Table, user: &str, vhost: &str, queue: &str) -> bool {
-        self.settings().queue_write_checks
+    pub fn leaves_out(self, table: &Table, user: &str, vhost: &str, queue: &str) -> bool {
+        self.node.settings().queue_write_checks
             && !Permissions::default().allow(table, user, vhost, Access::Write, queue)
     }
 
     /// Whether a user may declare a queue, publish to it by its name, and read from it.
-    pub fn may_send_through(&self, user: &str, vhost: &str, queue: &str) -> bool {
-        let table = self.metadata().table().read();
+    pub fn may_send_through(self, user: &str, vhost: &str, queue: &str) -> bool {
+        let table = self.node.metadata().table().read();
         let may = |access| Permissions::default().allow(&table, user, vhost, access, queue);
         let publish = self.check_publish(&table, user, vhost, "", queue.as_bytes());
         may(Access::Configure)
@@ -327,8 +326,8 @@ impl Node {
     }
 
     /// Refuses (403) a change of exchanges, queues or bindings that a user may not make over AMQP. Whether the user may see the virtual host is not asked here.
-    pub fn check_change(&self, user: &str, command: &Command) -> Result<(), Refusal> {
-        let table = self.metadata().table().read();
+    pub fn check_change(self, user: &str, command: &Command) -> Result<(), Refusal> {
+        let table = self.node.metadata().table().read();
         let permissions = Permissions::default();
         if let Command::DeclareExchange(declare) = command {
             permissions.check_exchange(&table, user, &declare.vhost, declare)

@@ -3,9 +3,8 @@
 //! Users belong to the whole cluster, so it is a change like any other, and needs a majority. Who may ask is the
 //! caller's business: see the server's local socket.
 
+use crate::access::AccessControl;
 use crate::access::audit::Who;
-use crate::node::Node;
-use std::sync::Arc;
 use std::time::Duration;
 use warren_model::{Command, Outcome};
 
@@ -15,11 +14,11 @@ const DEADLINE: Duration = Duration::from_secs(10);
 const NAME_BYTES_MAX: usize = 255;
 const ADMINISTRATOR: &str = "administrator";
 
-impl Node {
+impl AccessControl<'_> {
     /// Gives a user this password and makes it an administrator; one that is not there is made. Returns what there is
     /// to know, or why nothing has changed.
     pub async fn recover_administrator(
-        self: &Arc<Self>,
+        self,
         name: &str,
         password: &str,
         who: Who,
@@ -34,7 +33,7 @@ impl Node {
             return Err("an empty password opens nothing: give another one".into());
         }
         let known = {
-            let table = self.metadata().table().read();
+            let table = self.node.metadata().table().read();
             if table.cluster().is_none() {
                 return Err("this node has not founded or joined a cluster so far".into());
             }
@@ -45,13 +44,21 @@ impl Node {
             user.tags.push(ADMINISTRATOR.into());
         }
         self.set_password(&mut user, password).await;
-        let proposed = self.propose_for(&|| who.clone(), Command::PutUser(user), DEADLINE);
+        let proposed = self
+            .node
+            .propose_for(&|| who.clone(), Command::PutUser(user), DEADLINE);
         match proposed.await.map_err(|error| error.to_string())?.outcome {
             Outcome::Refused(refusal) => return Err(refusal.text),
             Outcome::Retry => return Err("nodes come and go: try again".into()),
             Outcome::Done | Outcome::Queue { .. } => {}
         }
-        let from = if self.settings().loopback_users.iter().any(|u| u == name) {
+        let from = if self
+            .node
+            .settings()
+            .loopback_users
+            .iter()
+            .any(|u| u == name)
+        {
             ", from a node's own machine only (limits.loopback_users)"
         } else {
             ""

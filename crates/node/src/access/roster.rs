@@ -2,8 +2,8 @@
 //!
 //! Every node follows the table; the metadata group's leader of the time writes the records, so that each change is in one node's audit log.
 
+use crate::access::AccessControl;
 use crate::access::audit;
-use crate::node::Node;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use warren_model::NodeId;
@@ -74,13 +74,13 @@ fn changes<'a>(before: &'a Nodes, after: &'a Nodes) -> Vec<Change<'a>> {
     all
 }
 
-impl Node {
+impl AccessControl<'_> {
     /// The table's nodes are not what they were: notes them, and tells the audit log as the metadata group's leader.
-    pub(crate) fn note_members(&self, roster: &Roster) {
-        let after = nodes(&self.metadata().table().read());
+    pub(crate) fn note_members(self, roster: &Roster) {
+        let after = nodes(&self.node.metadata().table().read());
         let mut seen = roster.0.lock();
         let before = std::mem::replace(&mut *seen, after);
-        if self.metadata().leader() == Some(self.id()) {
+        if self.node.metadata().leader() == Some(self.node.id()) {
             for Change {
                 action,
                 node,

@@ -6,8 +6,8 @@
 //! as soon as the password changes or the user goes. Other nodes ask the issuer, since a load
 //! balancer may send each request elsewhere. Tickets end with their issuer's process.
 
-use crate::inquiry::{Inquiry, TicketId};
-use crate::node::Node;
+use crate::access::AccessControl;
+use crate::node::inquiry::{Inquiry, TicketId};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
@@ -16,7 +16,6 @@ use rand::rand_core::OsError;
 use rand::rngs::OsRng;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
@@ -106,10 +105,10 @@ impl Tickets {
     }
 }
 
-impl Node {
+impl AccessControl<'_> {
     /// Issues a ticket for a login that the caller has checked.
     pub fn issue_ticket(
-        &self,
+        self,
         user: &[u8],
         password: &[u8],
         lifetime: Duration,
@@ -117,19 +116,19 @@ impl Node {
         // The node's own generator may have been given its seed.
         let mut key = [0; 32];
         OsRng.try_fill_bytes(&mut key)?;
-        let issuer = self.id();
+        let issuer = self.node.id();
         let ticket = Ticket { issuer, key };
         let stub = Stub {
             user: user.to_vec(),
             sealed_password: ticket.cipher(password),
         };
-        self.tickets.insert(ticket.id(), stub, lifetime);
+        self.node.access.tickets.insert(ticket.id(), stub, lifetime);
         Ok(ticket)
     }
 
     /// The user and the password that a ticket stands for. They are still to be checked.
     pub async fn redeem_ticket(
-        self: &Arc<Self>,
+        self,
         ticket: &Ticket,
         deadline: Duration,
     ) -> Result<(Vec<u8>, Vec<u8>), TicketError> {
@@ -139,7 +138,7 @@ impl Node {
 
     /// Ends a ticket on all nodes.
     pub async fn revoke_ticket(
-        self: &Arc<Self>,
+        self,
         ticket: &Ticket,
         deadline: Duration,
     ) -> Result<(), TicketError> {
@@ -147,18 +146,24 @@ impl Node {
     }
 
     async fn ask_issuer(
-        self: &Arc<Self>,
+        self,
         ticket: &Ticket,
         revoke: bool,
         deadline: Duration,
     ) -> Result<Stub, TicketError> {
         let (issuer, id) = (ticket.issuer, ticket.id());
-        let is_up = self.metadata().table().read().node(issuer).map(|n| n.up);
-        if issuer != self.id() && is_up != Some(true) {
+        let is_up = self
+            .node
+            .metadata()
+            .table()
+            .read()
+            .node(issuer)
+            .map(|n| n.up);
+        if issuer != self.node.id() && is_up != Some(true) {
             return Err(TicketError::Ended);
         }
         let (question, until) = (Inquiry::Ticket { id, revoke }, Instant::now() + deadline);
-        let answer: Option<Option<Stub>> = self.ask(issuer, &question, until).await;
+        let answer: Option<Option<Stub>> = self.node.ask(issuer, &question, until).await;
         answer
             .ok_or(TicketError::IssuerSilent)?
             .ok_or(TicketError::Ended)

@@ -54,7 +54,7 @@ impl Low {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Alarms {
+pub(crate) struct AlarmState {
     any: AtomicBool,
     state: Mutex<State>,
 }
@@ -78,7 +78,7 @@ impl State {
     }
 }
 
-impl Alarms {
+impl AlarmState {
     /// Whether publishers are blocked.
     pub(crate) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
@@ -95,41 +95,47 @@ impl Alarms {
     }
 }
 
-impl Node {
+/// A node's alarms, and the limits that raise them.
+#[derive(Clone, Copy)]
+pub struct Alarms<'a> {
+    pub(crate) node: &'a Arc<Node>,
+}
+
+impl Alarms<'_> {
     /// Whether publishers are blocked: this node or another one is low on something.
-    pub fn alarm(&self) -> bool {
-        self.alarms().any()
+    pub fn alarm(self) -> bool {
+        self.node.alarm_state.any()
     }
 
     /// Why publishers are blocked, as clients are told.
-    pub fn alarm_reason(&self) -> Option<&'static str> {
-        self.alarms().state.lock().reason()
+    pub fn alarm_reason(self) -> Option<&'static str> {
+        self.node.alarm_state.state.lock().reason()
     }
 
     /// What this node itself is low on.
-    pub fn low(&self) -> Low {
-        self.alarms().state.lock().own
+    pub fn low(self) -> Low {
+        self.node.alarm_state.state.lock().own
     }
 
     /// This node has become low on something, or is not any more.
-    pub(crate) fn set_low(self: &Arc<Self>, change: impl FnOnce(&mut Low)) {
+    pub(crate) fn set_low(self, change: impl FnOnce(&mut Low)) {
         let (mut before, mut after) = (Low::default(), Low::default());
-        let changed = self.alarms().change(|state| {
+        let changed = self.node.alarm_state.change(|state| {
             before = state.own;
             change(&mut state.own);
             after = state.own;
         });
         if before != after {
-            for peer in self.linked() {
-                self.send_to_node(peer, says(after));
+            for peer in self.node.linked() {
+                self.node.send_to_node(peer, says(after));
             }
         }
         self.block_or_unblock(changed);
     }
 
     /// A linked node says what it is low on; `None`: the link is gone.
-    pub(crate) fn peer_is_low(&self, peer: NodeId, low: Option<Low>) {
-        let changed = self.alarms().change(|state| {
+    pub(crate) fn peer_is_low(self, peer: NodeId, low: Option<Low>) {
+        let changed = self.node.alarm_state.change(|state| {
             match low.filter(|low| low.any()) {
                 Some(low) => state.peers.insert(peer, low),
                 None => state.peers.remove(&peer),
@@ -139,26 +145,27 @@ impl Node {
     }
 
     /// Tells a node that is linked now.
-    pub(crate) fn tell_alarms(self: &Arc<Self>, peer: NodeId) {
+    pub(crate) fn tell_alarms(self, peer: NodeId) {
         let low = self.low();
         if low.any() {
-            self.send_to_node(peer, says(low));
+            self.node.send_to_node(peer, says(low));
         }
     }
 
-    fn block_or_unblock(&self, changed: Option<Option<&'static str>>) {
+    fn block_or_unblock(self, changed: Option<Option<&'static str>>) {
         match changed {
             None => {}
             Some(None) => {
                 tracing::info!("no node is low on memory or disk any more: publishers go on");
-                self.broadcast(|| Inbox::Alarm(None));
+                self.node.broadcast(|| Inbox::Alarm(None));
             }
             Some(Some(reason)) => {
                 tracing::warn!(
                     reason,
                     "publishers are blocked: this node or another one is low on something"
                 );
-                self.broadcast(|| Inbox::Alarm(Some(reason.to_owned())));
+                self.node
+                    .broadcast(|| Inbox::Alarm(Some(reason.to_owned())));
             }
         }
     }
@@ -177,7 +184,7 @@ mod tests {
 
     #[test]
     fn one_node_that_is_low_blocks_and_the_last_one_that_is_not_any_more_unblocks() {
-        let alarms = Alarms::default();
+        let alarms = AlarmState::default();
         let low = |memory, disk| Low { memory, disk };
         assert_eq!(alarms.change(|s| s.own = low(false, false)), None);
         assert_eq!(

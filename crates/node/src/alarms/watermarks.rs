@@ -3,9 +3,10 @@
 //! Cost: a change of the bytes in memory is one addition and two loads.
 
 use crate::access::audit::{self, Who};
+use crate::alarms::Alarms;
 use crate::config::Settings;
-use crate::inquiry::Inquiry;
 use crate::node::Node;
+use crate::node::inquiry::Inquiry;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -77,29 +78,29 @@ impl Watermarks {
     }
 }
 
-impl Node {
+impl Alarms<'_> {
     /// Record bytes in this node's queues.
-    pub fn queued_bytes(&self) -> u64 {
-        self.watermarks.queued_bytes.load(SeqCst)
+    pub fn queued_bytes(self) -> u64 {
+        self.node.watermarks.queued_bytes.load(SeqCst)
     }
 
     /// The bytes of a lane or a connection have changed.
-    pub(crate) fn account(self: &Arc<Self>, before: u64, after: u64) {
-        let bytes = &self.watermarks.queued_bytes;
+    pub(crate) fn account(self, before: u64, after: u64) {
+        let bytes = &self.node.watermarks.queued_bytes;
         bytes.fetch_add(after.wrapping_sub(before), SeqCst);
-        look_at_memory(self);
+        look_at_memory(self.node);
     }
 
     /// Changes the limits of the node of this id and name. False if it does not answer in time.
     pub async fn set_watermarks(
-        self: &Arc<Self>,
+        self,
         who: &Who,
         (node, name): (NodeId, &str),
         new: NewWatermarks,
         deadline: Duration,
     ) -> bool {
         let (inquiry, until) = (Inquiry::SetWatermarks { new }, Instant::now() + deadline);
-        let is_done = self.ask::<()>(node, &inquiry, until).await.is_some();
+        let is_done = self.node.ask::<()>(node, &inquiry, until).await.is_some();
         audit::watermarks_set(who, name, &serde_json::json!(new).to_string(), is_done);
         is_done
     }
@@ -133,12 +134,12 @@ fn look_at_memory(node: &Arc<Node>) {
     let marks = &node.watermarks;
     // Asked again under the alarms' lock and after it, since other threads count meanwhile.
     while marks.has_crossed() {
-        node.set_low(|low| {
+        node.alarms().set_low(|low| {
             if !marks.has_crossed() {
                 return;
             }
             low.memory = !marks.is_low_on_memory.fetch_not(SeqCst);
-            let (bytes, limit) = (node.queued_bytes(), marks.memory_limit());
+            let (bytes, limit) = (node.alarms().queued_bytes(), marks.memory_limit());
             if low.memory {
                 tracing::warn!(bytes, limit, "this node's queues hold too much in memory");
             } else {
@@ -152,7 +153,7 @@ fn look_at_disk(node: &Arc<Node>) {
     let Some(free) = node.config().free_disk.as_ref().and_then(|disk| disk.ask()) else {
         return;
     };
-    node.set_low(|low| {
+    node.alarms().set_low(|low| {
         let limit = node.watermarks.disk_free_limit();
         if std::mem::replace(&mut low.disk, free < limit) != low.disk {
             tracing::warn!(

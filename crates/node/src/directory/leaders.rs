@@ -83,29 +83,33 @@ impl Drop for Reattaching {
     }
 }
 
-impl Node {
-    /// A shard has a leader: itself announced it. Tells the sessions.
-    pub(crate) fn leader_announced(self: &Arc<Self>, shard: ShardId, leader: Leader) {
-        if !self.leaders().note(shard, leader) {
-            return;
-        }
-        let token = Arc::new(Reattaching {
-            node: Arc::downgrade(self),
-            shard,
-            leader,
-        });
-        self.tell_sessions_of_leader(&token);
+/// A shard has a leader: itself announced it. Tells the sessions.
+pub(crate) fn announced(node: &Arc<Node>, shard: ShardId, leader: Leader) {
+    if !node.leaders().note(shard, leader) {
+        return;
     }
+    let token = Arc::new(Reattaching {
+        node: Arc::downgrade(node),
+        shard,
+        leader,
+    });
+    node.tell_sessions_of_leader(&token);
+}
 
-    /// This node leads a shard: says so everywhere.
-    pub(crate) fn announce(self: &Arc<Self>, shard: ShardId, term: u64) {
-        let leads = ToNode::Leads { shard, term };
-        for peer in self.linked() {
-            self.send_to_node(peer, leads.clone());
-        }
-        let node = self.id();
-        self.leader_announced(shard, Leader { term, node });
+/// This node leads a shard: says so everywhere.
+pub(crate) fn announce(node: &Arc<Node>, shard: ShardId, term: u64) {
+    let leads = ToNode::Leads { shard, term };
+    for peer in node.linked() {
+        node.send_to_node(peer, leads.clone());
     }
+    announced(
+        node,
+        shard,
+        Leader {
+            term,
+            node: node.id(),
+        },
+    );
 }
 
 #[cfg(test)]

@@ -1,20 +1,17 @@
 //! What the HTTP API asks of a node beyond its table: who owns what, and where a new queue goes.
 
 use crate::directory::owners::Owners;
-use crate::node::Node;
 use std::sync::Arc;
-use warren_consensus::ShardStatus;
 use warren_model::command::Place;
 use warren_model::{NodeId, ShardId};
 use warren_placement::shard_of;
-use warren_routing::Table;
 
 /// Who owns what in one epoch of the ring.
 #[derive(Clone, Debug)]
 pub struct Ownership {
-    owners: Arc<Owners>,
+    pub(crate) owners: Arc<Owners>,
     /// Leaders of the shards, by number.
-    leaders: Vec<Option<NodeId>>,
+    pub(crate) leaders: Vec<Option<NodeId>>,
 }
 
 impl Ownership {
@@ -55,34 +52,5 @@ impl Ownership {
         }
         let node = self.owners.ring.place(vhost, name)?;
         Some(Place::Node(node, self.owners.incarnation(node)?))
-    }
-}
-
-impl Node {
-    /// Who owns what by `table`, which the caller has locked for reading.
-    pub fn ownership(&self, table: &Table) -> Ownership {
-        let owners = self.owners(table);
-        let leaders = (0..owners.shards())
-            .map(|shard| self.leaders().get(ShardId(shard)).map(|l| l.node))
-            .collect();
-        Ownership { owners, leaders }
-    }
-
-    /// The node that serves a place now.
-    pub(crate) fn serving(&self, owners: &Owners, place: Place) -> Option<NodeId> {
-        match place {
-            Place::Shard(shard) => self.leaders().get(shard).map(|leader| leader.node),
-            Place::Node(node, incarnation) => owners.of_incarnation(node, incarnation),
-        }
-    }
-
-    /// The group of a shard as this node sees it; none if it has no replica.
-    pub fn shard_status(&self, shard: ShardId) -> Option<ShardStatus> {
-        self.shards().status(shard)
-    }
-
-    /// The version of RabbitMQ whose behaviour clients may count on.
-    pub fn compatible_version(&self) -> String {
-        self.identity().compatible_version
     }
 }

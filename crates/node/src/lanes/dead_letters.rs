@@ -39,10 +39,22 @@ struct UnderWay {
     queue: QueueId,
     position: u64,
     record: Bytes,
+    /// The record for targets behind an exchange that delays, and those, in order.
+    delayed: Option<(Bytes, Vec<QueueId>)>,
     /// Targets that do not have it yet.
     open: usize,
     is_tried_once: bool,
     fate: Fate,
+}
+
+impl UnderWay {
+    fn record_for(&self, target: QueueId) -> &Bytes {
+        let delayed = self
+            .delayed
+            .as_ref()
+            .filter(|(_, ids)| ids.binary_search(&target).is_ok());
+        delayed.map_or(&self.record, |(record, _)| record)
+    }
 }
 
 /// The letters for one target.
@@ -138,6 +150,7 @@ impl Task {
                     Ok(record) => self.line_up(UnderWay {
                         queue,
                         position: letter.position,
+                        delayed: self.delayed(&record),
                         record,
                         open: self.route.queues.len(),
                         is_tried_once: definition.rules.strategy() == Some(Strategy::AtMostOnce),
@@ -167,7 +180,7 @@ impl Task {
             reason: dead.reason,
             time_s,
         };
-        let mut letter = death.letter(&dead.record, to).ok_or(Fate::Unroutable)?;
+        let letter = death.letter(&dead.record, to).ok_or(Fate::Unroutable)?;
         let message = Message::read(&letter.record, 0).map_err(|_| Fate::Unroutable)?;
         let publish = Publish {
             vhost: &from.vhost,
@@ -189,15 +202,22 @@ impl Task {
         if self.route.queues.is_empty() {
             return Err(Fate::Dropped);
         }
-        if table.delays(&from.vhost, &to.exchange)
-            && let Ok(Properties {
-                headers: Some(headers),
-                ..
-            }) = Properties::parse(message.properties)
-        {
-            Flags::of_publish(headers, true).set_in(&mut letter.record);
-        }
         Ok(letter.record.into())
+    }
+
+    /// See [`UnderWay::delayed`].
+    fn delayed(&self, record: &[u8]) -> Option<(Bytes, Vec<QueueId>)> {
+        let ids = self.route.queues.iter().map(|target| target.id);
+        let ids: Vec<_> = ids.filter(|id| self.route.is_delayed(*id)).collect();
+        if ids.is_empty() {
+            return None;
+        }
+        let headers = Properties::parse(Message::read(record, 0).ok()?.properties)
+            .ok()?
+            .headers?;
+        let mut record = record.to_vec();
+        Flags::of_publish(headers, true).set_in(&mut record);
+        Some((record.into(), ids))
     }
 
     fn line_up(&mut self, letter: UnderWay) {
@@ -230,7 +250,7 @@ impl Task {
                 line.sent += 1;
                 self.courier.send(Parcel {
                     tag: (*target, number),
-                    record: letter.record.clone(),
+                    record: letter.record_for(target.id).clone(),
                     to: *target,
                 });
             }

@@ -1,11 +1,16 @@
 //! A lane's shards: it applies their entries, and begins and ceases to lead them.
 
 use super::{Hosted, Lane, Led, Realm, ShardMessage, lane_at};
+use crate::directory::leaders;
+use crate::node::Node;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use warren_consensus::{Committed, Leadership};
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
+use warren_queue::cause::Cause;
+use warren_queue::entry::Span;
 use warren_queue::leader::{Gathering, Leader};
+use warren_queue::shard::Effect;
 
 /// A leader delivers while a majority has backed it within this time: less than the least time in
 /// which another can be elected.
@@ -61,7 +66,13 @@ impl Lane {
                 return;
             };
             effects.clear();
-            let mut note = |effect| effects.extend(leads.then_some(effect));
+            let mut note = |effect| {
+                if let Effect::Caused(span, cause) = effect {
+                    trace(&node, span, cause);
+                } else if leads {
+                    effects.push(effect);
+                }
+            };
             if let Err(error) = hosted.state.apply(entry.index, &entry.payload, &mut note) {
                 tracing::error!(shard = shard.0, index = entry.index, %error, "an entry of a shard's log makes no sense: this replica stops");
                 hosted.damaged = true;
@@ -118,7 +129,7 @@ impl Lane {
         self.check_backing();
         node.placer.forget_wants(shard);
         // First this, so that the lane is told of each queue that the table gets behind its look.
-        node.announce(shard, term);
+        leaders::announce(&node, shard, term);
         self.revise(realm);
     }
 
@@ -163,4 +174,21 @@ impl Lane {
             }
         });
     }
+}
+
+/// Tells an operator who asks for it what became of messages.
+fn trace(
+    node: &Node,
+    Span {
+        queue,
+        position,
+        count,
+    }: Span,
+    cause: Cause,
+) {
+    let name = || {
+        let table = node.metadata().table().read();
+        table.queue_by_id(queue).map(|view| view.name.to_owned())
+    };
+    tracing::trace!(target: "warren::messages", queue = name(), position, count, ?cause);
 }

@@ -36,7 +36,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use warren_model::command::Place;
-use warren_model::{Level, QueueId, SessionId, ShardId};
+use warren_model::{QueueId, SessionId, ShardId};
 use warren_queue::leader::{Leader, Now, Output, Turn};
 use world::LaneWorld;
 
@@ -131,7 +131,7 @@ impl Lane {
         self.now = Now {
             steady: begun - self.node.started(),
             wall_ms: (self.node.settings().wall_clock_ms)(),
-            has_rules: self.now.has_rules || metadata.table().read().level() >= Level::QUEUE_RULES,
+            level: metadata.table().level(),
             table_is_current: metadata.may_route(),
         };
         self.check_backing();
@@ -346,7 +346,8 @@ impl Lane {
         }
         self.send_events();
         if bytes != self.accounted {
-            node.account(std::mem::replace(&mut self.accounted, bytes), bytes);
+            node.alarms()
+                .account(std::mem::replace(&mut self.accounted, bytes), bytes);
         }
         next
     }

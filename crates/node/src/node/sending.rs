@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::alarms::Low;
-use crate::directory::leaders::Leader;
+use crate::directory::leaders::{self, Leader};
 use crate::directory::owners::{Address, lane_of_shard};
 use crate::lanes::LaneMessage;
 use crate::lanes::ShardMessage;
@@ -12,7 +12,7 @@ use crate::shards::placer;
 use crate::wire::{ToNode, ToOwner, ToSession, encode_to_node, encode_to_owner, encode_to_session};
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use warren_model::{NodeId, SessionId, ShardId};
+use warren_model::{Level, NodeId, SessionId, ShardId};
 use warren_transport::TrafficClass;
 
 /// The node that a lane is on cannot be reached now.
@@ -20,6 +20,10 @@ use warren_transport::TrafficClass;
 pub(crate) struct Unreachable;
 
 impl Node {
+    fn level(&self) -> Level {
+        self.metadata().table().level()
+    }
+
     /// Sends a message to the lane of a shard that this node has a replica of.
     pub(crate) fn to_shard(&self, shard: ShardId, message: ShardMessage) {
         // Lanes live as long as the node.
@@ -30,7 +34,7 @@ impl Node {
         if to == self.id {
             return self.from_node(to, message);
         }
-        match encode_to_node(&message) {
+        match encode_to_node(&message, self.level()) {
             Ok(frame) => {
                 if let Some(transport) = self.transport.get() {
                     // If the link is lost, what matters is said again when it is up.
@@ -44,12 +48,14 @@ impl Node {
     pub(super) fn from_node(self: &Arc<Self>, from: NodeId, message: ToNode) {
         match message {
             ToNode::Leads { shard, term } => {
-                self.leader_announced(shard, Leader { term, node: from });
+                leaders::announced(self, shard, Leader { term, node: from });
             }
             ToNode::Reattached { shard, term } => {
                 self.to_shard(shard, ShardMessage::Reattached { node: from, term });
             }
-            ToNode::Low { memory, disk } => self.peer_is_low(from, Some(Low { memory, disk })),
+            ToNode::Low { memory, disk } => {
+                self.alarms().peer_is_low(from, Some(Low { memory, disk }))
+            }
             ToNode::Wants { shard } => self.placer.note_want(shard, from),
             ToNode::Holds { shard, last_log } => {
                 if placer::has_removed(self, shard, from) {
@@ -57,7 +63,7 @@ impl Node {
                 }
             }
             ToNode::Released { shard, last_log } => self.placer.note_released(shard, last_log),
-            ToNode::Usage(usage) => self.in_use.heard(from, Some(usage)),
+            ToNode::Usage(usage) => self.access.in_use.heard(from, Some(usage)),
         }
     }
 
@@ -70,7 +76,7 @@ impl Node {
         if address.node == self.id {
             return self.send_here(address.lane, LaneMessage::Owner(message));
         }
-        let frame = encode_to_owner(address.lane, &message).map_err(|error| {
+        let frame = encode_to_owner(address.lane, &message, self.level()).map_err(|error| {
             tracing::error!(%error, "a message to a queue's owner could not be encoded");
             Unreachable
         })?;
@@ -97,7 +103,7 @@ impl Node {
             }
             return;
         }
-        match encode_to_session(session, events) {
+        match encode_to_session(session, events, self.level()) {
             Ok(frame) => {
                 if let Some(transport) = self.transport.get() {
                     let _ = transport.send(session.node, TrafficClass::Delivery, frame);

@@ -3,13 +3,9 @@
 use super::first_start::{first_user, identity, random_bytes};
 use super::wiring::Wiring;
 use super::{Node, NodeError};
-use crate::access::denials::Denials;
-use crate::access::limits::InUse;
-use crate::access::login_counts::LoginCounts;
-use crate::access::logins::Logins;
+use crate::access::AccessState;
 use crate::access::roster::Roster;
-use crate::access::tickets::Tickets;
-use crate::alarms::Alarms;
+use crate::alarms::AlarmState;
 use crate::alarms::watermarks::{Watermarks, watch_disk};
 use crate::config::Config;
 use crate::counters::Counters;
@@ -98,22 +94,17 @@ impl Node {
             linked: RwLock::default(),
             placer: Desk::default(),
             owners: OnceLock::new(),
-            roster: OnceLock::new(),
             lanes,
             sessions: RwLock::default(),
             last_session: AtomicU64::new(0),
             random: Mutex::new(random),
             watermarks: Watermarks::new(&config.settings),
-            alarms: Alarms::default(),
+            alarm_state: AlarmState::default(),
             registry: Registry::default(),
             recipients: Recipients::default(),
             counters: Counters::new(Instant::now()),
-            login_counts: LoginCounts::default(),
-            tickets: Tickets::default(),
             history: History::default(),
-            denials: Denials::default(),
-            logins: Logins::new(login_key),
-            in_use: InUse::default(),
+            access: AccessState::new(login_key),
             certificates: RwLock::default(),
             started: Instant::now(),
             resetting: AtomicBool::new(false),
@@ -141,7 +132,7 @@ impl Node {
         let cluster = {
             let table = metadata.table().read();
             let _ = node.owners.set(CurrentOwners::new(&table));
-            let _ = node.roster.set(Roster::new(&table));
+            let _ = node.access.roster.set(Roster::new(&table));
             table.cluster()
         };
         if let Some((_, shards)) = cluster

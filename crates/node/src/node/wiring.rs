@@ -42,7 +42,7 @@ impl Hooks for Wiring {
                     node.registry.cut_off(|info| info.vhost == *name);
                 }
                 Event::MembersChanged { .. } => members = true,
-                Event::LimitsChanged => node.in_use.kick(),
+                Event::LimitsChanged => node.access.in_use.kick(),
                 Event::ShardMoved { .. } | Event::ShardsPlaced => node.placer.wake(),
                 Event::QueueCreated { id, place } => {
                     created += 1;
@@ -90,7 +90,7 @@ impl Hooks for Wiring {
                     table.user(&info.user).is_none() || !table.vhost_exists(&info.vhost)
                 });
             }
-            node.in_use.kick();
+            node.access.in_use.kick();
             node.broadcast(|| Inbox::TableReplaced);
             node.to_all_lanes(|| LaneMessage::Revise);
             node.members_changed();
@@ -124,8 +124,8 @@ impl Handler for Wiring {
             for (shard, term) in node.leaders.of(node.id) {
                 node.send_to_node(peer.node, ToNode::Leads { shard, term });
             }
-            node.tell_alarms(peer.node);
-            node.tell_usage(peer.node);
+            node.alarms().tell_alarms(peer.node);
+            node.access().tell_usage(peer.node);
             node.placer.wake();
         }
     }
@@ -135,8 +135,8 @@ impl Handler for Wiring {
         node.metadata().on_link_down(peer);
         node.shards.on_link_down(peer.node);
         node.linked.write().remove(&peer.node);
-        node.peer_is_low(peer.node, None);
-        node.in_use.heard(peer.node, None);
+        node.alarms().peer_is_low(peer.node, None);
+        node.access.in_use.heard(peer.node, None);
         // Nothing that was under way will be answered, and what the peer's sessions hold here goes back.
         node.broadcast(|| Inbox::NodeLost(peer.node));
         node.to_all_lanes(|| LaneMessage::PeerGone(peer.node, None));

@@ -5,6 +5,7 @@ use crate::directory::leaders::Leader;
 use crate::directory::ownership::Ownership;
 use crate::lanes::LaneMessage;
 use crate::node::Node;
+use crate::operators::Operators;
 use bytes::Bytes;
 use futures::future::join_all;
 use rkyv::rancor;
@@ -65,11 +66,11 @@ impl QueueCounts {
     }
 }
 
-impl Node {
+impl Operators<'_> {
     /// What this node says of these queues; of all its queues that are in use if none are named.
-    pub(crate) async fn counts_here(&self, ids: Option<Vec<QueueId>>) -> Told {
+    pub(crate) async fn counts_here(self, ids: Option<Vec<QueueId>>) -> Told {
         let mut replies = Vec::new();
-        self.to_all_lanes(|| {
+        self.node.to_all_lanes(|| {
             let (sender, receiver) = oneshot::channel();
             replies.push(receiver);
             LaneMessage::Counts(ids.clone(), sender)
@@ -83,25 +84,21 @@ impl Node {
     }
 
     /// Numbers of this node's own queues that are in use.
-    pub async fn own_queue_counts(&self) -> BTreeMap<QueueId, (Counts, QueueStats)> {
+    pub async fn own_queue_counts(self) -> BTreeMap<QueueId, (Counts, QueueStats)> {
         let mut counts = QueueCounts::default();
-        counts.add(self.id(), Some(self.counts_here(None).await));
+        counts.add(self.node.id(), Some(self.counts_here(None).await));
         counts.queues
     }
 
     /// Counts of these queues from their owners, or of all from every node, as far as they answer before the deadline. Shards that change hands meanwhile are
     /// waited for, for a moment: neither leader would count what they hold.
-    pub async fn queue_counts(
-        self: &Arc<Self>,
-        ids: Option<Vec<QueueId>>,
-        deadline: Duration,
-    ) -> QueueCounts {
+    pub async fn queue_counts(self, ids: Option<Vec<QueueId>>, deadline: Duration) -> QueueCounts {
         let begun = Instant::now();
         let patience = deadline.min(CHANGING_HANDS_MAX);
         let mut counts = QueueCounts::default();
         loop {
             let shards = self.shards_of(ids.as_deref());
-            let known = shards.into_iter().map(|s| (s, self.leaders().get(s)));
+            let known = shards.into_iter().map(|s| (s, self.node.leaders().get(s)));
             let mut changing: Vec<(ShardId, Option<Leader>)> = known.collect();
             let left = deadline.saturating_sub(begun.elapsed());
             self.ask_owners(ids.as_deref(), left, &mut counts).await;
@@ -110,7 +107,7 @@ impl Node {
                 return counts;
             }
             let is_settled = |(shard, last): &(ShardId, Option<Leader>)| {
-                let now = self.leaders().get(*shard);
+                let now = self.node.leaders().get(*shard);
                 now.is_some() && now != *last
             };
             while !changing.iter().all(is_settled) && begun.elapsed() < patience {
@@ -120,10 +117,10 @@ impl Node {
     }
 
     /// The shards of these queues, or all that have replicas.
-    fn shards_of(&self, ids: Option<&[QueueId]>) -> BTreeSet<ShardId> {
-        let table = self.metadata().table().read();
+    fn shards_of(self, ids: Option<&[QueueId]>) -> BTreeSet<ShardId> {
+        let table = self.node.metadata().table().read();
         let Some(ids) = ids else {
-            let all = (0..self.owners(&table).shards()).map(ShardId);
+            let all = (0..self.node.owners(&table).shards()).map(ShardId);
             return all.filter(|s| table.placement(*s).is_some()).collect();
         };
         let places = ids
@@ -138,18 +135,18 @@ impl Node {
     }
 
     async fn ask_owners(
-        self: &Arc<Self>,
+        self,
         ids: Option<&[QueueId]>,
         deadline: Duration,
         counts: &mut QueueCounts,
     ) {
         let questions = {
-            let table = self.metadata().table().read();
-            let owners = self.owners(&table);
-            questions(&table, |place| self.serving(&owners, place), ids)
+            let table = self.node.metadata().table().read();
+            let owners = self.node.owners(&table);
+            questions(&table, |place| self.node.serving(&owners, place), ids)
         };
         let asked = questions.into_iter().map(|(node, wanted)| async move {
-            if node == self.id() {
+            if node == self.node.id() {
                 let wanted = wanted.map(|ids| ids.into_iter().map(QueueId).collect());
                 return (node, Some(self.counts_here(wanted).await));
             }
@@ -161,18 +158,18 @@ impl Node {
     }
 
     async fn counts_there(
-        &self,
+        self,
         node: NodeId,
         wanted: &Option<Vec<u64>>,
         deadline: Duration,
     ) -> Option<Told> {
         let head = Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(wanted).ok()?);
-        let form = queue_rows::form(self.metadata().table().read().level());
+        let form = queue_rows::form(self.node.metadata().table().level());
         let frame = Frame {
             head,
             bulk: form.clone(),
         };
-        let reply = self.ask_peer(node, frame, deadline).await?;
+        let reply = self.node.ask_peer(node, frame, deadline).await?;
         let led = rkyv::from_bytes::<Vec<u16>, rancor::Error>(&reply.head).ok()?;
         Some(Told {
             led: led.into_iter().map(ShardId).collect(),
@@ -218,7 +215,7 @@ pub(crate) fn answer(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
     };
     let node = node.clone();
     tokio::spawn(async move {
-        let told = node.counts_here(ids).await;
+        let told = node.operators().counts_here(ids).await;
         let led: Vec<u16> = told.led.into_iter().map(|shard| shard.0).collect();
         let encoded = (
             rkyv::to_bytes::<rancor::Error>(&led),

@@ -10,3 +10,12 @@ pub(crate) mod process;
 pub mod shelves;
 pub(crate) mod table_diff;
 pub(crate) mod vhosts;
+
+use crate::node::Node;
+use std::sync::Arc;
+
+/// A node's answers to operators, of itself and of its cluster.
+#[derive(Clone, Copy)]
+pub struct Operators<'a> {
+    pub(crate) node: &'a Arc<Node>,
+}

@@ -3,8 +3,9 @@
 use crate::access::audit::{self, Who};
 use crate::alarms::watermarks;
 use crate::counters::meter::{MessageStats, add_stats};
-use crate::inquiry::{Detail, Inquiry, Observed};
 use crate::node::Node;
+use crate::node::inquiry::{Detail, Inquiry, Observed};
+use crate::operators::Operators;
 use crate::operators::process::NodeInfo;
 use crate::operators::table_diff;
 use crate::sessions::registry::ConnectionInfo;
@@ -36,51 +37,54 @@ struct Connections {
 /// Messages of an exchange: virtual host, name, counts.
 type OfExchange = (String, String, MessageStats);
 
-impl Node {
+impl Operators<'_> {
     /// The client connections of all nodes that answer before the deadline.
     pub async fn connections(
-        self: &Arc<Self>,
+        self,
         detail: Detail,
         deadline: Duration,
     ) -> Observed<Vec<ConnectionInfo>> {
         let until = Instant::now() + deadline;
-        self.of_all(|node| async move {
-            let (mut all, mut after) = (Vec::new(), 0);
-            loop {
-                let question = Inquiry::Connections { after, detail };
-                let page: Connections = self.ask(node, &question, until).await?;
-                all.extend(page.items);
-                match page.more {
-                    Some(more) if more > after => after = more,
-                    Some(_) | None => return Some(all),
+        self.node
+            .of_all(|node| async move {
+                let (mut all, mut after) = (Vec::new(), 0);
+                loop {
+                    let question = Inquiry::Connections { after, detail };
+                    let page: Connections = self.node.ask(node, &question, until).await?;
+                    all.extend(page.items);
+                    match page.more {
+                        Some(more) if more > after => after = more,
+                        Some(_) | None => return Some(all),
+                    }
                 }
-            }
-        })
-        .await
+            })
+            .await
     }
 
     /// The processes of all nodes that answer before the deadline.
-    pub async fn processes(self: &Arc<Self>, deadline: Duration) -> Observed<NodeInfo> {
+    pub async fn processes(self, deadline: Duration) -> Observed<NodeInfo> {
         let until = Instant::now() + deadline;
-        self.of_all(|node| async move { self.ask(node, &Inquiry::Node, until).await })
+        self.node
+            .of_all(|node| async move { self.node.ask(node, &Inquiry::Node, until).await })
             .await
     }
 
     /// What was published to exchanges through all nodes that answer before the deadline, by virtual host and name; to all, or to one. Those that were never published to are left out.
     pub async fn exchange_stats(
-        self: &Arc<Self>,
+        self,
         only: Option<(String, String)>,
         deadline: Duration,
     ) -> (BTreeMap<(String, String), MessageStats>, Vec<NodeId>) {
         let until = Instant::now() + deadline;
         let only = &only;
         let observed = self
+            .node
             .of_all(|node| async move {
                 let (mut all, mut after) = (Vec::new(), None);
                 loop {
                     let only = only.clone();
                     let question = Inquiry::Exchanges { after, only };
-                    let page: Vec<OfExchange> = self.ask(node, &question, until).await?;
+                    let page: Vec<OfExchange> = self.node.ask(node, &question, until).await?;
                     let more = page.last().filter(|_| page.len() == EXCHANGES);
                     after = more.map(|(vhost, name, _)| (vhost.clone(), name.clone()));
                     all.extend(page);
@@ -99,7 +103,7 @@ impl Node {
 
     /// Closes a connection of a node for somebody. False if there is none of that number and name (any more); `None` if the node does not answer in time.
     pub async fn close_connection(
-        self: &Arc<Self>,
+        self,
         who: &Who,
         node: NodeId,
         connection: &ConnectionInfo,
@@ -111,7 +115,7 @@ impl Node {
             name: connection.name.clone(),
             reason: reason.to_owned(),
         };
-        let closed = self.ask(node, &close, Instant::now() + deadline).await;
+        let closed = self.node.ask(node, &close, Instant::now() + deadline).await;
         let outcome = match closed {
             Some(true) => "ok",
             Some(false) => "not done",
@@ -125,8 +129,8 @@ impl Node {
     }
 
     /// This node's own client connections.
-    pub async fn own_connections(&self, detail: Detail) -> Vec<ConnectionInfo> {
-        let registry = self.registry();
+    pub async fn own_connections(self, detail: Detail) -> Vec<ConnectionInfo> {
+        let registry = self.node.registry();
         registry
             .describe(0, usize::MAX, detail, LIVE_DEADLINE)
             .await
@@ -163,7 +167,7 @@ pub(crate) async fn answer_to(node: &Arc<Node>, question: serde_json::Value) -> 
                 .flatten();
             serde_json::to_vec(&Connections { items, more }).ok()
         }
-        Inquiry::Node => serde_json::to_vec(&node.process()).ok(),
+        Inquiry::Node => serde_json::to_vec(&node.operators().process()).ok(),
         Inquiry::Exchanges { after, only } => {
             let traffic = &node.counters().traffic;
             let all = match only {
@@ -200,30 +204,38 @@ pub(crate) async fn answer_to(node: &Arc<Node>, question: serde_json::Value) -> 
             watermarks::set(node, new);
             serde_json::to_vec(&()).ok()
         }
-        Inquiry::Logins => serde_json::to_vec(&node.login_counts().told()).ok(),
+        Inquiry::Logins => serde_json::to_vec(&node.access.login_counts.told()).ok(),
         Inquiry::ForgetLogins => {
             tracing::info!("counts of logins begin anew for an operator");
-            node.login_counts().forget();
+            node.access.login_counts.forget();
             serde_json::to_vec(&()).ok()
         }
-        Inquiry::Ticket { id, revoke } => serde_json::to_vec(&node.tickets.stub(&id, revoke)).ok(),
-        Inquiry::Reading => serde_json::to_vec(&node.reading().await).ok(),
-        Inquiry::Lags { shard } => serde_json::to_vec(&node.own_lags(ShardId(shard))).ok(),
-        Inquiry::Vhosts => serde_json::to_vec(&node.own_vhosts().await).ok(),
+        Inquiry::Ticket { id, revoke } => {
+            serde_json::to_vec(&node.access.tickets.stub(&id, revoke)).ok()
+        }
+        Inquiry::Reading => serde_json::to_vec(&node.operators().reading().await).ok(),
+        Inquiry::Lags { shard } => {
+            serde_json::to_vec(&node.placement().own_lags(ShardId(shard))).ok()
+        }
+        Inquiry::Vhosts => serde_json::to_vec(&node.operators().own_vhosts().await).ok(),
         Inquiry::Digest => {
             let said = table_diff::digest(&node.metadata().table().read());
             serde_json::to_vec(&said).ok()
         }
-        Inquiry::Sums => serde_json::to_vec(&node.look_through(table_diff::sums).await?).ok(),
+        Inquiry::Sums => {
+            serde_json::to_vec(&node.operators().look_through(table_diff::sums).await?).ok()
+        }
         Inquiry::Hashes { buckets } => {
             let look = move |table: &Table| table_diff::hashes(table, &buckets);
-            serde_json::to_vec(&node.look_through(look).await?).ok()
+            serde_json::to_vec(&node.operators().look_through(look).await?).ok()
         }
         Inquiry::Describe { hashes } => {
             let look = move |table: &Table| table_diff::describe(table, &hashes);
-            serde_json::to_vec(&node.look_through(look).await?).ok()
+            serde_json::to_vec(&node.operators().look_through(look).await?).ok()
         }
-        Inquiry::Without { node: gone } => serde_json::to_vec(&node.spares(NodeId(gone))).ok(),
+        Inquiry::Without { node: gone } => {
+            serde_json::to_vec(&node.placement().spares(NodeId(gone))).ok()
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::alarms::FreeDisk;
 use crate::config::Files;
 use crate::counters::meter::MessageStats;
-use crate::node::Node;
+use crate::operators::Operators;
 use crate::shards::moves::ReplicaMove;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -104,10 +104,13 @@ pub struct LinkStatus {
     pub classes: Vec<ClassTraffic>,
 }
 
-impl Node {
+impl Operators<'_> {
     /// The links to other nodes.
-    pub fn links(&self) -> Vec<LinkStatus> {
-        let links = self.transport().map_or_else(Vec::new, Transport::links);
+    pub fn links(self) -> Vec<LinkStatus> {
+        let links = self
+            .node
+            .transport()
+            .map_or_else(Vec::new, Transport::links);
         links
             .into_iter()
             .map(|link| LinkStatus {
@@ -123,8 +126,11 @@ impl Node {
             .collect()
     }
 
-    fn link_traffic(&self) -> Vec<LinkTraffic> {
-        let links = self.transport().map_or_else(Vec::new, Transport::links);
+    fn link_traffic(self) -> Vec<LinkTraffic> {
+        let links = self
+            .node
+            .transport()
+            .map_or_else(Vec::new, Transport::links);
         let told = links.into_iter().map(|link| LinkTraffic {
             peer: link.hello.name,
             received_bytes: link.received_bytes,
@@ -134,38 +140,43 @@ impl Node {
     }
 
     /// This node's own process.
-    pub fn process(&self) -> NodeInfo {
-        let (received_bytes, sent_bytes) = self.registry().traffic();
-        let unopened = *self.placer.unopened.lock();
+    pub fn process(self) -> NodeInfo {
+        let (received_bytes, sent_bytes) = self.node.registry().traffic();
+        let unopened = *self.node.placer.unopened.lock();
         NodeInfo {
-            uptime_ms: u64::try_from(self.started().elapsed().as_millis()).unwrap_or(u64::MAX),
+            uptime_ms: u64::try_from(self.node.started().elapsed().as_millis()).unwrap_or(u64::MAX),
             os_pid: std::process::id(),
             processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
             memory_used: memory_used().unwrap_or(0),
             fd_used: std::fs::read_dir("/proc/self/fd").map_or(0, |all| all.count() as u64),
             fd_total: limit("Max open files").unwrap_or(0),
-            alarm: self.low().memory,
-            low_on_disk: self.low().disk,
-            queued_bytes: self.queued_bytes(),
-            queued_bytes_limit: self.watermarks.memory_limit(),
-            connections: self.registry().len() as u64,
-            churn: self.counters().churn.stats(),
+            alarm: self.node.alarms().low().memory,
+            low_on_disk: self.node.alarms().low().disk,
+            queued_bytes: self.node.alarms().queued_bytes(),
+            queued_bytes_limit: self.node.watermarks.memory_limit(),
+            connections: self.node.registry().len() as u64,
+            churn: self.node.counters().churn.stats(),
             received_bytes,
             sent_bytes,
-            stats: self.counters().message_stats(),
-            listeners: self.config().listeners.clone(),
-            serves: self.metadata().may_route() && !self.is_stopping(),
-            shards_held: unopened.map(|more| (self.shards().shards().len() + more) as u64),
-            shards_led: self.leaders().of(self.id()).len() as u64,
-            replica_moves: self.replica_moves(),
+            stats: self.node.counters().message_stats(),
+            listeners: self.node.config().listeners.clone(),
+            serves: self.node.metadata().may_route() && !self.node.is_stopping(),
+            shards_held: unopened.map(|more| (self.node.shards().shards().len() + more) as u64),
+            shards_led: self.node.leaders().of(self.node.id()).len() as u64,
+            replica_moves: self.node.placement().replica_moves(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             threads: threads().unwrap_or(0),
             threads_total: limit("Max processes").or_else(threads_of_machine),
-            run_queue: self.waiting_tasks() as u64,
-            disk_free: self.config().free_disk.as_ref().and_then(FreeDisk::ask),
-            disk_free_limit: self.watermarks.disk_free_limit(),
+            run_queue: self.node.waiting_tasks() as u64,
+            disk_free: self
+                .node
+                .config()
+                .free_disk
+                .as_ref()
+                .and_then(FreeDisk::ask),
+            disk_free_limit: self.node.watermarks.disk_free_limit(),
             links: self.link_traffic(),
-            files: self.config().files.clone(),
+            files: self.node.config().files.clone(),
         }
     }
 }

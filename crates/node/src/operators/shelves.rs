@@ -177,7 +177,7 @@ async fn operate(
     queue: QueueRef,
     operation: Operation,
 ) -> Result<Answer, ShelfError> {
-    if node.metadata().table().read().level() < Level::QUEUE_RULES {
+    if node.metadata().table().level() < Level::QUEUE_RULES {
         return Err(ShelfError::Level);
     }
     let answered = async {

@@ -5,12 +5,11 @@
 //! Cost: equal tables cost nothing. Each of the three questions about unequal ones is a pass over the table under its lock, off the threads that serve.
 //! Bounds: answers have at most [`HASHES_MAX`] hashes, and at most [`DIFFERENCES_MAX`] differences are described.
 
-use crate::inquiry::Inquiry;
-use crate::node::Node;
+use crate::node::inquiry::Inquiry;
+use crate::operators::Operators;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -117,9 +116,9 @@ impl Indexed for Hashes {
 
 type Answers<T> = BTreeMap<NodeId, T>;
 
-impl Node {
+impl Operators<'_> {
     /// Compares the tables of all nodes. Nodes that are silent for the deadline are named as such.
-    pub async fn table_diff(self: &Arc<Self>, deadline: Duration) -> TableDiff {
+    pub async fn table_diff(self, deadline: Duration) -> TableDiff {
         let started = Instant::now();
         let mut diff = TableDiff {
             nodes: BTreeMap::new(),
@@ -128,7 +127,7 @@ impl Node {
             more: false,
         };
         let everybody: Vec<NodeId> = {
-            let table = self.metadata().table().read();
+            let table = self.node.metadata().table().read();
             table.nodes().map(|known| known.id).collect()
         };
         diff.nodes.extend(everybody.iter().map(|id| (*id, None)));
@@ -161,7 +160,7 @@ impl Node {
     }
 
     /// What these nodes' tables differ in, and whether there may be more.
-    async fn differences(self: &Arc<Self>, nodes: &[NodeId]) -> (Vec<Difference>, bool) {
+    async fn differences(self, nodes: &[NodeId]) -> (Vec<Difference>, bool) {
         let until = Instant::now() + PASSES_DEADLINE;
         loop {
             let sums: Answers<Sums> = self.of_nodes(nodes, &Inquiry::Sums, until).await;
@@ -184,7 +183,7 @@ impl Node {
     }
 
     async fn describe(
-        self: &Arc<Self>,
+        self,
         nodes: &[NodeId],
         found: BTreeMap<u64, Vec<NodeId>>,
         until: Instant,
@@ -199,7 +198,7 @@ impl Node {
                 continue;
             }
             let question = Inquiry::Describe { hashes };
-            let answer: Option<Vec<Described>> = self.ask(*node, &question, until).await;
+            let answer: Option<Vec<Described>> = self.node.ask(*node, &question, until).await;
             described.extend(answer.unwrap_or_default().into_iter().map(|d| (d.hash, d)));
         }
         let mut differences = Vec::new();
@@ -225,12 +224,14 @@ impl Node {
     }
 
     async fn of_nodes<T: DeserializeOwned>(
-        self: &Arc<Self>,
+        self,
         nodes: &[NodeId],
         question: &Inquiry,
         until: Instant,
     ) -> Answers<T> {
-        let asked = nodes.iter().map(|node| self.ask(*node, question, until));
+        let asked = nodes
+            .iter()
+            .map(|node| self.node.ask(*node, question, until));
         let answers = futures::future::join_all(asked).await;
         let all = nodes.iter().copied().zip(answers);
         all.filter_map(|(node, answer)| Some((node, answer?)))
@@ -239,12 +240,12 @@ impl Node {
 
     /// Looks through the table where that holds up nobody.
     pub(crate) async fn look_through<T: Send + 'static>(
-        self: &Arc<Self>,
+        self,
         look: impl FnOnce(&Table) -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
-        let node = self.clone();
-        self.in_background(move || {
+        let node = self.node.clone();
+        self.node.in_background(move || {
             let found = look(&node.metadata().table().read());
             // Who asked may have gone.
             drop(sender.send(found));

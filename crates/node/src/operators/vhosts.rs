@@ -2,13 +2,12 @@
 
 use crate::counters::meter::{MessageStats, Rated, add_stats};
 use crate::counters::queue_rows::QueueStats;
-use crate::inquiry::Detail;
-use crate::inquiry::{Inquiry, Observed};
-use crate::node::Node;
+use crate::node::inquiry::Detail;
+use crate::node::inquiry::{Inquiry, Observed};
+use crate::operators::Operators;
 use crate::operators::observe::LIVE_DEADLINE;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::QueueId;
@@ -50,15 +49,16 @@ fn add(to: &mut Rated, more: Rated) {
 
 type Totals = BTreeMap<String, VhostTotals>;
 
-impl Node {
+impl Operators<'_> {
     /// What is in virtual hosts, summed over the nodes that answer before the deadline, and which those are. One with neither messages nor connections may lack.
     pub async fn vhost_totals(
-        self: &Arc<Self>,
+        self,
         deadline: Duration,
     ) -> (BTreeMap<String, VhostTotals>, Observed<()>) {
         let until = Instant::now() + deadline;
         let observed: Observed<Totals> = self
-            .of_all(|node| async move { self.ask(node, &Inquiry::Vhosts, until).await })
+            .node
+            .of_all(|node| async move { self.node.ask(node, &Inquiry::Vhosts, until).await })
             .await;
         let mut sums = Totals::new();
         for (vhost, totals) in observed.answers.iter().flat_map(|(_, all)| all) {
@@ -72,7 +72,7 @@ impl Node {
     }
 
     /// What of virtual hosts is with this node.
-    pub(crate) async fn own_vhosts(&self) -> Totals {
+    pub(crate) async fn own_vhosts(self) -> Totals {
         let mut sums = Totals::new();
         let counted: Vec<_> = self.own_queue_counts().await.into_iter().collect();
         for chunk in counted.chunks(CHUNK) {
@@ -80,7 +80,8 @@ impl Node {
             tokio::task::yield_now().await;
         }
         let connections =
-            self.registry()
+            self.node
+                .registry()
                 .describe(0, usize::MAX, Detail::Connections, LIVE_DEADLINE);
         for connection in connections.await {
             if let Some(live) = &connection.live {
@@ -92,8 +93,8 @@ impl Node {
         sums
     }
 
-    fn add_queues(&self, counted: &[(QueueId, (Counts, QueueStats))], to: &mut Totals) {
-        let table = self.metadata().table().read();
+    fn add_queues(self, counted: &[(QueueId, (Counts, QueueStats))], to: &mut Totals) {
+        let table = self.node.metadata().table().read();
         for (id, (counts, stats)) in counted {
             let Some(queue) = table.queue_by_id(*id) else {
                 continue;

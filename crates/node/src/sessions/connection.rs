@@ -19,8 +19,8 @@ use crate::access::audit::{self, Who};
 use crate::access::login_counts::LoginOver;
 use crate::counters::churn::Churned;
 use crate::counters::meter::{self, MessageStats, Meter, rated};
-use crate::inquiry::Detail;
 use crate::node::Node;
+use crate::node::inquiry::Detail;
 use crate::sessions::client::Client;
 use crate::sessions::parting::part;
 use crate::sessions::registry::{ChannelInfo, Live, Origin};
@@ -123,7 +123,7 @@ async fn converse<S: AsyncRead + AsyncWrite + Unpin>(
         why = connection.run() => why,
     };
     connection.report();
-    node.account(connection.unfinished, 0);
+    node.alarms().account(connection.unfinished, 0);
     if node.registry().remove(id.number) {
         node.counters().churn.count(Churned::ConnectionClosed, 1);
     }
@@ -266,7 +266,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         let unfinished = self.session.unfinished_bytes();
         if unfinished != self.unfinished {
-            self.node.account(self.unfinished, unfinished);
+            self.node.alarms().account(self.unfinished, unfinished);
             self.unfinished = unfinished;
         }
         let counts = self.session.counts();
@@ -350,7 +350,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Why publishes that have arrived in part must not be waited for any longer. They may be what there is too little memory for, and their clients dead.
     fn wastes_memory(&self) -> Option<String> {
-        let since = self.blocked_since.filter(|_| self.node.alarm())?;
+        let since = self.blocked_since.filter(|_| self.node.alarms().alarm())?;
         let wastes = since.elapsed() >= UNFINISHED_DEADLINE
             && self.session.unfinished_bytes() > UNFINISHED_KEPT;
         wastes.then(|| {
@@ -525,7 +525,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 !self.client.can_publish() && (before > done || self.session.has_backlog());
             self.blocked_since =
                 is_blocked.then(|| self.blocked_since.unwrap_or_else(Instant::now));
-            if is_blocked && let Some(reason) = self.node.alarm_reason() {
+            if is_blocked && let Some(reason) = self.node.alarms().alarm_reason() {
                 self.session.set_blocked(Some(reason));
             }
             if before >= self.read_size && self.read_size < READ_MAX {
@@ -650,7 +650,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn tell_login(&self, succeeded: bool) {
         // The HTTP API has counted the login that its own sessions use again.
         if self.origin.local.is_some() {
-            self.node.count_login(LoginOver::Amqp, succeeded);
+            self.node.access().count_login(LoginOver::Amqp, succeeded);
         }
         if let Some(reason) = self.session.refused_login() {
             let who = self.who();

@@ -4,7 +4,7 @@
 //! connection whose client does not read may not answer in time: then it is shown without numbers. It can be closed all the same ([`Registry::cut_off`]).
 
 use crate::counters::meter::{MessageStats, Rated};
-use crate::inquiry::Detail;
+use crate::node::inquiry::Detail;
 use crate::sessions::connection::Inbox;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};

@@ -121,7 +121,7 @@ impl Drop for DirectReply {
     fn drop(&mut self) {
         self.waiting_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         if let Some(node) = self.node.upgrade() {
-            node.account(self.bytes, 0);
+            node.alarms().account(self.bytes, 0);
         }
     }
 }
@@ -211,7 +211,7 @@ fn hand_over(node: &Arc<Node>, head: Head, body: &[u8]) -> bool {
     }
     let bytes = (head.properties.len() + body.len() + BYTES_A_REPLY) as u64;
     recipient.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-    node.account(0, bytes);
+    node.alarms().account(0, bytes);
     let reply = DirectReply {
         consumer: recipient.consumer,
         head,
@@ -227,7 +227,7 @@ fn hand_over(node: &Arc<Node>, head: Head, body: &[u8]) -> bool {
 }
 
 fn all_understand(node: &Node) -> bool {
-    node.metadata().table().read().level() >= Level::DIRECT_REPLIES
+    node.metadata().table().level() >= Level::DIRECT_REPLIES
 }
 
 fn links(node: &Node) -> Option<&Transport> {
@@ -275,11 +275,11 @@ mod tests {
         let body = vec![0; 1 << 20];
         let reply = || send(&node, node.id(), head("/", &address.name), &body);
         assert_eq!((0..70).filter(|_| reply()).count(), 64);
-        assert!(node.queued_bytes() >= WAITING_BYTES_MAX);
+        assert!(node.alarms().queued_bytes() >= WAITING_BYTES_MAX);
         drop(mail.recv().await);
         assert!(reply());
         drop(mail);
-        assert_eq!(node.queued_bytes(), 0);
+        assert_eq!(node.alarms().queued_bytes(), 0);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

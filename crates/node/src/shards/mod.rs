@@ -10,3 +10,12 @@ pub(crate) mod moves;
 pub(crate) mod older_data;
 pub(crate) mod placer;
 pub(crate) mod quorum_critical;
+
+use crate::node::Node;
+use std::sync::Arc;
+
+/// A node's view of where replicas are, and of who can be done without.
+#[derive(Clone, Copy)]
+pub struct Placement<'a> {
+    pub(crate) node: &'a Arc<Node>,
+}

@@ -2,7 +2,7 @@
 //!
 //! The ring changes at once, placements with it, and replicas follow at their pace. Only a shard's leader knows who votes by now and who has caught up.
 
-use crate::node::Node;
+use crate::shards::Placement;
 use crate::shards::placer::{has_caught_up, wanted_replicas};
 use serde::{Deserialize, Serialize};
 use warren_consensus::ShardStatus;
@@ -20,19 +20,19 @@ pub struct ReplicaMove {
     pub arrives: bool,
 }
 
-impl Node {
+impl Placement<'_> {
     /// Those of the shards that this node leads. One on a node that is down is on no way: it waits for its node.
-    pub(crate) fn replica_moves(&self) -> Vec<ReplicaMove> {
-        let table = self.metadata().table().read();
-        let owners = self.owners(&table);
+    pub(crate) fn replica_moves(self) -> Vec<ReplicaMove> {
+        let table = self.node.metadata().table().read();
+        let owners = self.node.owners(&table);
         let is_up = |node: &NodeId| table.node(*node).is_some_and(|known| known.up);
         let mut all = Vec::new();
-        for (shard, _) in self.leaders().of(self.id()) {
-            let Some(status) = self.shards().status(shard) else {
+        for (shard, _) in self.node.leaders().of(self.node.id()) {
+            let Some(status) = self.node.shards().status(shard) else {
                 continue;
             };
             let wanted = wanted_replicas(&table, &owners, shard);
-            let on_their_way = moves(&status, self.id(), &wanted);
+            let on_their_way = moves(&status, self.node.id(), &wanted);
             let moves = on_their_way.filter(|(node, arrives)| !arrives || is_up(node));
             all.extend(moves.map(|(node, arrives)| ReplicaMove {
                 shard: shard.0,

@@ -6,11 +6,12 @@
 //! other. But the other one has everything that was ever confirmed, so there the node takes part
 //! with what it has.
 
-use crate::inquiry::{Inquiry, Observed};
+use crate::node::inquiry::{Inquiry, Observed};
 use crate::node::{Node, store_incarnation};
+use crate::shards::Placement;
 use crate::shards::quorum_critical::Spared;
 use futures::future::join_all;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -52,11 +53,11 @@ pub(crate) async fn tend(node: Weak<Node>, mut standings: watch::Receiver<Standi
     );
     let mut needed_since = None;
     while !node.is_stopping() {
-        match node.need_of_older_data().await {
+        match node.placement().need_of_older_data().await {
             Need::None => return prescribe(Remedy::SetAside),
             Need::Lasting => {
                 let since = *needed_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= NEEDED_FOR && node.accept_loss().await {
+                if since.elapsed() >= NEEDED_FOR && node.placement().accept_loss().await {
                     return prescribe(Remedy::StartAgain);
                 }
             }
@@ -76,13 +77,15 @@ enum Need {
     Lasting,
 }
 
-impl Node {
-    async fn need_of_older_data(self: &Arc<Self>) -> Need {
+impl Placement<'_> {
+    async fn need_of_older_data(self) -> Need {
         let until = Instant::now() + ANSWERS_DEADLINE;
-        let question = &Inquiry::Without { node: self.id().0 };
+        let question = &Inquiry::Without {
+            node: self.node.id().0,
+        };
         // Whoever is linked: this node's table is as old as the rest.
-        let answers = self.linked().into_iter().map(|node| async move {
-            let spared: Option<Spared> = self.ask(node, question, until).await;
+        let answers = self.node.linked().into_iter().map(|node| async move {
+            let spared: Option<Spared> = self.node.ask(node, question, until).await;
             Some((node, spared?))
         });
         let observed = Observed {
@@ -92,7 +95,7 @@ impl Node {
         self.need_by(&observed)
     }
 
-    fn need_by(&self, observed: &Observed<Spared>) -> Need {
+    fn need_by(self, observed: &Observed<Spared>) -> Need {
         let said = || observed.answers.iter().map(|(_, spared)| spared);
         if said().any(|spared| spared.routes) && self.in_need(observed).is_empty() {
             Need::None
@@ -105,15 +108,15 @@ impl Node {
 
     /// Has this node take part with what it has from its next start on. False if that cannot be
     /// written down.
-    async fn accept_loss(&self) -> bool {
+    async fn accept_loss(self) -> bool {
         tracing::error!(
             "the others cannot do without this node, and have all that was confirmed: it takes part again with the older data"
         );
         let accepted = async {
-            let lost = self.metadata().accept_loss().await?;
+            let lost = self.node.metadata().accept_loss().await?;
             // Later than any that there was.
-            let last = self.incarnation().max(lost.unwrap_or(Incarnation(0)));
-            store_incarnation(self.storage(), last)
+            let last = self.node.incarnation().max(lost.unwrap_or(Incarnation(0)));
+            store_incarnation(self.node.storage(), last)
         };
         let accepted = accepted.await;
         if let Err(error) = &accepted {

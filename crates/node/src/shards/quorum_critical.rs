@@ -4,13 +4,12 @@
 //! replicas are to be, and they follow at their pace. And a majority of the metadata group's must route without it, which only those may that have applied everything.
 //! A node that does not answer, or is of a release that does not know the question, is waited for.
 
-use crate::inquiry::{Inquiry, Observed};
 use crate::lanes::BACKED_WITHIN;
-use crate::node::Node;
+use crate::node::inquiry::{Inquiry, Observed};
+use crate::shards::Placement;
 use crate::shards::placer::has_caught_up;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::ShardStatus;
@@ -51,21 +50,21 @@ impl InNeed {
     }
 }
 
-impl Node {
+impl Placement<'_> {
     /// Whether all other nodes are up and linked, and every group has a majority without this one that has everything. False where that cannot be known.
-    pub async fn is_dispensable(self: &Arc<Self>) -> bool {
-        let linked = self.linked();
+    pub async fn is_dispensable(self) -> bool {
+        let linked = self.node.linked();
         {
-            let table = self.metadata().table().read();
-            let mut others = table.nodes().filter(|n| n.id != self.id());
+            let table = self.node.metadata().table().read();
+            let mut others = table.nodes().filter(|n| n.id != self.node.id());
             if !others.all(|n| n.up && linked.contains(&n.id)) {
                 return false;
             }
         }
-        let me = self.id();
+        let me = self.node.id();
         let observed = self.spared(me).await;
         let in_need = self.in_need(&observed);
-        let members = self.metadata().status().members;
+        let members = self.node.metadata().status().members;
         let voters = members.iter().filter(|member| member.voter);
         let routing = voters.clone().filter(|voter| {
             let spared = observed.of(voter.node).filter(|_| voter.node != me);
@@ -75,7 +74,7 @@ impl Node {
     }
 
     /// Shards that could not do without a node, by their leaders' word. One that changes hands is waited for.
-    pub async fn shards_in_need_of(self: &Arc<Self>, node: NodeId) -> InNeed {
+    pub async fn shards_in_need_of(self, node: NodeId) -> InNeed {
         let until = Instant::now() + PATIENCE;
         loop {
             let observed = self.spared(node).await;
@@ -90,20 +89,21 @@ impl Node {
     }
 
     /// What all nodes know of the cluster's being able to do without one.
-    async fn spared(self: &Arc<Self>, gone: NodeId) -> Observed<Spared> {
+    async fn spared(self, gone: NodeId) -> Observed<Spared> {
         let until = Instant::now() + ANSWERS_DEADLINE;
         let question = &Inquiry::Without { node: gone.0 };
-        self.of_all(|node| async move { self.ask::<Spared>(node, question, until).await })
+        self.node
+            .of_all(|node| async move { self.node.ask::<Spared>(node, question, until).await })
             .await
     }
 
-    pub(crate) fn in_need(&self, observed: &Observed<Spared>) -> InNeed {
+    pub(crate) fn in_need(self, observed: &Observed<Spared>) -> InNeed {
         let said = |of: fn(&Spared) -> &BTreeSet<u16>| -> BTreeSet<u16> {
             let answers = observed.answers.iter();
             answers.flat_map(|(_, s)| of(s)).copied().collect()
         };
         let (well, led) = (said(|s| &s.shards), said(|s| &s.led));
-        let table = self.metadata().table().read();
+        let table = self.node.metadata().table().read();
         let all = table.cluster().map_or(0, |(_, shards)| shards);
         let placed = (0..all).filter(|s| table.placement(ShardId(*s)).is_some());
         let (needing, without_leader) = placed
@@ -117,23 +117,23 @@ impl Node {
     }
 
     /// What this node knows of that.
-    pub(crate) fn spares(&self, gone: NodeId) -> Spared {
-        let linked = self.linked();
-        let is_here = |node: NodeId| node == self.id() || linked.contains(&node);
-        let led = self.leaders().of(self.id()).into_iter();
+    pub(crate) fn spares(self, gone: NodeId) -> Spared {
+        let linked = self.node.linked();
+        let is_here = |node: NodeId| node == self.node.id() || linked.contains(&node);
+        let led = self.node.leaders().of(self.node.id()).into_iter();
         let led = led.map(|(shard, _)| shard);
         let led: Vec<ShardId> = led
-            .filter(|shard| self.shards().backed_within(*shard, BACKED_WITHIN))
+            .filter(|shard| self.node.shards().backed_within(*shard, BACKED_WITHIN))
             .collect();
         let goes_on = |shard: &&ShardId| {
-            let status = self.shards().status(**shard);
-            status.is_some_and(|status| goes_on_without(&status, self.id(), gone, is_here))
+            let status = self.node.shards().status(**shard);
+            status.is_some_and(|status| goes_on_without(&status, self.node.id(), gone, is_here))
         };
-        let members = self.metadata().status().members.into_iter();
+        let members = self.node.metadata().status().members.into_iter();
         Spared {
             shards: led.iter().filter(goes_on).map(|shard| shard.0).collect(),
             led: led.iter().map(|shard| shard.0).collect(),
-            routes: self.metadata().may_route() && !self.is_stopping(),
+            routes: self.node.metadata().may_route() && !self.node.is_stopping(),
             voters: members.filter(|member| member.voter).count(),
         }
     }

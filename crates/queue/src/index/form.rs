@@ -4,6 +4,7 @@
 //! version 1   1 next (8) delivered (8) marks (4) { position (8) returns (4) }* extent*
 //! version 2   2 next (8) delivered (8) marks (4) { position (8) mark (18) }*
 //!               expiring (8) paused (1) has active (1) [consumer (28)] { extent traits }*
+//! version 3   3 unused (8), then as version 2 from `next` on; only while `unused` is not 0
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bits of those that are gone]
 //! traits      arrived (8) body bytes (8) priorities (4) { is set (1) priority (1) }*
@@ -21,7 +22,10 @@ const STORED: u64 = u64::MAX;
 impl Index {
     /// The index as bytes, to be stored.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = vec![1 + u8::from(self.second_form)];
+        let mut out = match self.unused_ms {
+            0 => vec![1 + u8::from(self.second_form)],
+            unused_ms => [&[3][..], &unused_ms.to_le_bytes()].concat(),
+        };
         put_u64(&mut out, self.next);
         put_u64(&mut out, self.delivered_to);
         put_u32(&mut out, self.marks.len() as u32);
@@ -52,15 +56,17 @@ impl Index {
     /// Reads back what [`Index::encode`] made. None if it is damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut read = Read(bytes);
-        let second_form = match read.take()? {
-            [1] => false,
-            [2] => true,
+        let (second_form, unused_ms) = match read.take()? {
+            [1] => (false, 0),
+            [2] => (true, 0),
+            [3] => (true, read.u64()?),
             _ => return None,
         };
         let mut index = Self {
             next: read.u64()?,
             delivered_to: read.u64()?,
             second_form,
+            unused_ms,
             dirty: false,
             ..Self::default()
         };

@@ -36,6 +36,7 @@ pub struct Index {
     expiring_to: u64,
     paused: bool,
     active: Option<ConsumerId>,
+    unused_ms: u64,
     /// An entry of level 3 has changed it.
     second_form: bool,
     /// Changed since this was last taken by [`Index::take_dirty`].
@@ -55,6 +56,7 @@ impl Default for Index {
             expiring_to: 0,
             paused: false,
             active: None,
+            unused_ms: 0,
             second_form: false,
             dirty: true,
         }
@@ -117,6 +119,11 @@ impl Index {
     /// The single active consumer that was chosen last.
     pub fn active(&self) -> Option<ConsumerId> {
         self.active
+    }
+
+    /// For how long leaders have seen the queue unused, at least.
+    pub fn unused_ms(&self) -> u64 {
+        self.unused_ms
     }
 
     /// Oldest entry of the log that a message lies in.
@@ -233,6 +240,11 @@ impl Index {
     /// The queue has another single active consumer.
     pub fn set_active(&mut self, consumer: ConsumerId) {
         (self.dirty, self.second_form, self.active) = (true, true, Some(consumer));
+    }
+
+    /// The queue has been unused for so long.
+    pub fn set_unused_ms(&mut self, unused_ms: u64) {
+        (self.dirty, self.second_form, self.unused_ms) = (true, true, unused_ms);
     }
 
     /// Messages before `position` may have been delivered.

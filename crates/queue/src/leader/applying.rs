@@ -41,6 +41,7 @@ impl Leader {
                     });
                 }
                 Effect::Applied(session, number) => self.confirm(session, number, turn),
+                Effect::Caused(..) => {}
                 Effect::Gone(session) => self.batches_forgotten(session),
                 Effect::DeliveredTo(queue, _) => self.serve_as_due(queue, turn),
             }
@@ -107,6 +108,7 @@ impl Leader {
     fn fulfil(&mut self, due: Due, turn: &mut Turn<'_>) {
         match due {
             Due::Answer(session, id, answer) => turn.out.outbox.answer(session, id, answer),
+            Due::Renewal(queue) => self.renewed(queue, turn),
             Due::HandOver => turn.out.may_hand_over = true,
             Due::Deletion(question) => self.delete_asked(question, turn),
         }

@@ -9,7 +9,9 @@ use crate::calls::{Batch, Item, Settled, ShardBatch, ToSession};
 use crate::queue::{Admission, Change};
 use crate::refusals::Refused;
 use std::collections::{BTreeMap, BTreeSet};
-use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId, Settlement, planted};
+use warren_model::{
+    ConsumerId, Incarnation, Level, NodeId, QueueId, SessionId, Settlement, planted,
+};
 
 /// What a shard's leader knows of its sessions' batches.
 #[derive(Debug, Default)]
@@ -186,7 +188,7 @@ impl Leader {
         } else {
             term.proposals.lazily()
         };
-        if turn.now.has_rules && !batch.items.is_empty() {
+        if turn.now.has_rules() && !batch.items.is_empty() {
             entry.time(turn.now.wall_ms);
         }
         if verdict.is_by_limit && !planted!(RefusalsForgotten) {
@@ -198,7 +200,8 @@ impl Leader {
         let items = items.map(|(_, item)| (item.queue, item.offset, item.len));
         entry.batch(session, number, items, &[], &batch.block);
         for (queue, mark) in verdict.marks {
-            term.proposals.change(queue, mark, true);
+            term.proposals
+                .change(queue, mark, turn.now.level.max(Level::QUEUE_RULES));
         }
         term.proposals.complete_if_large();
         term.intake.taken.insert(session, number);

@@ -9,11 +9,7 @@
 
 use super::{Definition, Leader, Turn};
 use crate::calls::{Answer, Ask, Question};
-use crate::mark::after;
 use warren_model::{QueueId, SessionId};
-
-/// How soon an expired queue looks again whether its rules are known to be the newest.
-const STALE_RULES_PAUSE_MS: u64 = 500;
 
 /// A deletion to propose to the routing table's log.
 #[derive(Debug)]
@@ -51,8 +47,9 @@ impl Leader {
         let served = self.queues.remove(&id);
         if let Some(term) = &mut self.term {
             term.intake.may_resume = true;
-            let is_coming =
-                |served: &super::Served| served.is_asked_for || served.queue.expects_messages();
+            let is_coming = |served: &super::Served| {
+                served.is_asked_for || served.unused.is_in_log() || served.queue.expects_messages()
+            };
             if turn.state.queue(id).is_some() || served.as_deref().is_some_and(is_coming) {
                 term.proposals.urgently().dropped(id);
             }
@@ -177,29 +174,7 @@ impl Leader {
         }
     }
 
-    /// Deletes a queue that has been unused for as long as its rules allow, once its dead letters
-    /// have arrived. Returns when it will have been.
-    pub(super) fn delete_if_expired(&mut self, id: QueueId, turn: &mut Turn<'_>) -> Option<u64> {
-        let (delivers, now_ms) = (self.delivers(), turn.now.wall_ms);
-        let served = self.queues.get_mut(&id)?;
-        let end_ms = after(served.used_ms, served.queue.rules().expires_ms?);
-        let has_work = served.queue.dying() > 0 || served.queue.is_busy();
-        if !delivers || has_work || served.has_consumers() || served.deletions > 0 {
-            return None;
-        }
-        if now_ms < end_ms {
-            return Some(end_ms);
-        }
-        if !turn.now.table_is_current {
-            return Some(now_ms + STALE_RULES_PAUSE_MS);
-        }
-        // A deletion that fails is not tried again at once.
-        served.used_ms = now_ms;
-        self.propose(id, Purpose::Unused(None), None, turn);
-        None
-    }
-
-    fn propose(
+    pub(super) fn propose(
         &mut self,
         queue: QueueId,
         purpose: Purpose,

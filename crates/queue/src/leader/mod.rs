@@ -8,7 +8,7 @@
 //! Flow of a publish to a shard: `batches` adds it to the entry that `proposals` gathers. When
 //! that is committed, `applying` gives it to its queue and answers the session. `questions` answers
 //! gets, consumers and operators; `sessions` follows who is there; `serving` says when a leader
-//! may deliver; `deleting` ends queues.
+//! may deliver; `unused` counts for `x-expires`; `deleting` ends queues.
 //!
 //! Invariants:
 //! - A message is removed from an index by an applied entry only.
@@ -29,6 +29,7 @@ mod surroundings;
 #[cfg(test)]
 mod tests;
 mod turn;
+mod unused;
 
 pub use deleting::{Deletion, Purpose};
 pub use gathering::Gathering;
@@ -112,7 +113,7 @@ impl Leader {
         surroundings.finish(served);
         if let Some(term) = &mut self.term {
             for change in served.queue.take_changes() {
-                term.proposals.change(id, change, turn.now.has_rules);
+                term.proposals.change(id, change, turn.now.level);
             }
         }
         if !std::mem::replace(&mut served.is_stirred, true) {
@@ -135,6 +136,9 @@ impl Leader {
             return;
         };
         if *served.queue.rules() != rules {
+            if served.queue.rules().expires_ms != rules.expires_ms {
+                self.renew(id, turn);
+            }
             self.with(id, turn, |served, around| served.set_rules(rules, around));
         }
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
-use warren_model::{QueueId, SessionId};
+use warren_model::{Level, QueueId, SessionId};
 
 /// Entries under way at once: a few, so that the disk and the followers never wait, and what comes
 /// meanwhile makes the next one larger.
@@ -28,6 +28,8 @@ pub(super) enum Due {
     HandOver,
     /// A closed queue is deleted, if it may be by now.
     Deletion(Question),
+    /// A queue answers again: the log has that it is used.
+    Renewal(QueueId),
 }
 
 #[derive(Debug, Default)]
@@ -55,15 +57,24 @@ impl Proposals {
         &mut self.pending
     }
 
-    /// A change of a queue. Without `has_marks`, as nodes of earlier releases can read it.
-    pub(super) fn change(&mut self, queue: QueueId, change: Change, has_marks: bool) {
+    /// A change of a queue, as a cluster of this level reads it.
+    pub(super) fn change(&mut self, queue: QueueId, change: Change, level: Level) {
+        if let Change::Settled(_, cause) | Change::Marked(_, _, cause) = change
+            && level >= Level::CAUSES
+        {
+            self.pending.cause(cause);
+        }
         match change {
-            Change::Settled(run) => spans(queue, run).for_each(|span| self.lazily().settled(&span)),
+            Change::Settled(run, _) => {
+                spans(queue, run).for_each(|span| self.lazily().settled(&span))
+            }
             // Only a cluster that has marks leads to any other state.
-            Change::Marked(run, mark) if !has_marks && mark.state == State::Ready => {
+            Change::Marked(run, mark, _)
+                if level < Level::QUEUE_RULES && mark.state == State::Ready =>
+            {
                 run.for_each(|position| self.lazily().returned(queue, position));
             }
-            Change::Marked(run, mark) => {
+            Change::Marked(run, mark, _) => {
                 let entry = match mark.state {
                     State::Dying(_) => self.urgently(),
                     State::Ready | State::Delayed | State::Parked(_) => self.lazily(),

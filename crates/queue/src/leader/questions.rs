@@ -43,6 +43,9 @@ impl Leader {
         if question.ask.consumer().is_some() {
             self.sessions.entry(session).or_default().insert(id);
         }
+        if question.ask.is_use() {
+            self.renew(id, turn);
+        }
         let asked = match question.ask {
             Ask::Consume { .. }
             | Ask::Reattach {
@@ -56,6 +59,7 @@ impl Leader {
             | Ask::Delete { .. }
             | Ask::Fence
             | Ask::Terms { .. }
+            | Ask::Ages { .. }
             | Ask::Operate(_) => 0,
         };
         if let Some(term) = &mut self.term
@@ -116,6 +120,9 @@ impl Served {
         if !ask.depends_on_consumers(self.definition.auto_delete) {
             return true;
         }
+        if self.unused.is_renewing {
+            return false;
+        }
         match self.queue.service() {
             Service::Suspended => return planted!(AnswersTooEarly),
             Service::Unused if is_get => return false,
@@ -134,14 +141,15 @@ impl Served {
             session,
             number: *number,
         };
-        if matches!(
-            question.ask,
-            Ask::Count | Ask::Get { .. } | Ask::Consume { .. }
-        ) {
-            self.used_ms = around.now_ms();
+        if question.ask.is_use() {
+            self.unused.since_ms = around.now_ms();
         }
         match &question.ask {
             Ask::Count => Answered::Now(self.counted()),
+            Ask::Ages { consumer, ages } => {
+                self.queue.backdate(id(consumer), ages, around.now_ms());
+                Answered::Already
+            }
             Ask::Terms { consumer, terms } => {
                 self.terms.insert(id(consumer), *terms);
                 Answered::Already

@@ -2,6 +2,7 @@
 
 use super::serving::Term;
 use super::surroundings::Surroundings;
+use super::unused::Unused;
 use super::{Definition, Turn};
 use crate::calls::{Answer, Question};
 use crate::index::{Index, Location};
@@ -24,9 +25,7 @@ pub(super) struct Served {
     pub(super) terms: BTreeMap<ConsumerId, Terms>,
     /// This leader was asked for its messages.
     pub(super) is_asked_for: bool,
-    /// When it last had a consumer, a get or a declare: `x-expires` counts from then. A new leader
-    /// begins anew, since a use that its predecessor had not logged yet must count, too.
-    pub(super) used_ms: u64,
+    pub(super) unused: Unused,
     had_consumers: bool,
     /// When its flow last grew, and to what.
     active: (u64, u64),
@@ -62,7 +61,10 @@ impl Served {
             waiting: Vec::new(),
             terms: BTreeMap::new(),
             is_asked_for: false,
-            used_ms: now.wall_ms,
+            unused: Unused::new(
+                now.wall_ms,
+                turn.state.queue(id).map_or(0, Index::unused_ms),
+            ),
             had_consumers: false,
             active: (now.wall_ms, 0),
             meter: Meter::new(now.steady),
@@ -73,9 +75,6 @@ impl Served {
     }
 
     pub(super) fn set_rules(&mut self, rules: Arc<Rules>, around: &mut Surroundings<'_>) {
-        if rules.expires_ms != self.definition.rules.expires_ms {
-            self.used_ms = around.now_ms();
-        }
         self.definition.rules = rules.clone();
         self.queue.set_rules(rules, around);
     }
@@ -91,7 +90,7 @@ impl Served {
         let wake_ms = self.queue.tend(around);
         let has_consumers = self.has_consumers();
         if std::mem::replace(&mut self.had_consumers, has_consumers) || before {
-            self.used_ms = now_ms;
+            self.unused.since_ms = now_ms;
         }
         let flow = &self.queue.flow;
         let moved = flow.publish + flow.deliver_get() + flow.ack;

@@ -4,6 +4,7 @@ use super::served::Served;
 use super::surroundings::Surroundings;
 use super::{Leader, Turn};
 use crate::calls::{Call, ConsumerCall};
+use crate::cause::Cause;
 use warren_model::{Credit, Incarnation, NodeId, SessionId};
 
 impl Leader {
@@ -30,7 +31,7 @@ impl Leader {
     /// A session is over.
     pub fn session_gone(&mut self, session: SessionId, turn: &mut Turn<'_>) {
         self.resume_batches(Some(session), turn);
-        self.leave(session, turn);
+        self.leave(session, Cause::ChannelLost, turn);
         self.forget_batches(session, turn);
     }
 
@@ -43,7 +44,7 @@ impl Leader {
     ) {
         for session in self.sessions_of(node) {
             if session.incarnation <= incarnation {
-                self.leave(session, turn);
+                self.leave(session, Cause::NodeLost, turn);
             }
         }
         self.end_batches(node, incarnation, turn);
@@ -54,7 +55,7 @@ impl Leader {
     pub fn link_lost(&mut self, node: NodeId, turn: &mut Turn<'_>) {
         for session in self.sessions_of(node) {
             if self.term.is_none() {
-                self.leave(session, turn);
+                self.leave(session, Cause::NodeLost, turn);
             }
             self.in_queues_of(session, turn, |served, _| {
                 served.withdraw(|asking| asking.session == session);
@@ -83,10 +84,10 @@ impl Leader {
         }
     }
 
-    fn leave(&mut self, session: SessionId, turn: &mut Turn<'_>) {
+    fn leave(&mut self, session: SessionId, cause: Cause, turn: &mut Turn<'_>) {
         self.in_queues_of(session, turn, |served, around| {
             served.withdraw(|asking| asking.session == session);
-            served.queue.session_gone(session, around)
+            served.queue.session_gone(session, cause, around)
         });
         self.sessions.remove(&session);
     }

@@ -161,7 +161,7 @@ impl Context for Surroundings<'_> {
     }
 
     fn rules_are_current(&self) -> bool {
-        self.now.table_is_current || !self.now.has_rules
+        self.now.table_is_current || !self.now.has_rules()
     }
 
     fn read(&mut self, positions: Range<u64>, bytes: usize) -> Records {

@@ -6,7 +6,7 @@ use crate::shard::Shard;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::{NodeId, QueueId, Rules};
+use warren_model::{Level, NodeId, QueueId, Rules};
 
 /// One call's view of the world.
 pub struct Turn<'a> {
@@ -27,10 +27,17 @@ pub struct Now {
     pub steady: Duration,
     /// Milliseconds since the Unix epoch: for the times that the log has, and other leaders read.
     pub wall_ms: u64,
-    /// The cluster has come to the level at which queues have rules, and entries times and marks.
-    pub has_rules: bool,
+    /// The cluster's level, which says what entries may have.
+    pub level: Level,
     /// This node's table is known to be the newest.
     pub table_is_current: bool,
+}
+
+impl Now {
+    /// Whether queues have rules, and entries times and marks.
+    pub(super) fn has_rules(&self) -> bool {
+        self.level >= Level::QUEUE_RULES
+    }
 }
 
 /// Answers a leader's questions at once.

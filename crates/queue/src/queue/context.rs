@@ -1,6 +1,7 @@
 //! A queue's surroundings: where its deliveries go, and where it finds the time and its records.
 
 use super::{DeadLetter, Records};
+use crate::cause::Cause;
 use crate::mark::Mark;
 use bytes::Bytes;
 use std::ops::Range;
@@ -55,8 +56,8 @@ pub(crate) struct Delivery<'a> {
 /// A change that the log of a replicated queue is to have.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
-    Settled(Range<u64>),
-    Marked(Range<u64>, Mark),
+    Settled(Range<u64>, Cause),
+    Marked(Range<u64>, Mark, Cause),
     Paused(bool),
     Active(ConsumerId),
 }

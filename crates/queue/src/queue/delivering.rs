@@ -1,13 +1,15 @@
 //! Consumers come and go, and ready messages go out to them.
 
 use super::holdings::Holding;
-use super::settling::Return;
 use super::{Change, ConsumeError, Context, Delivery, Queue, Record, Seen, Service, Sink};
+use crate::cause::Cause;
 use crate::headers::presented;
 use crate::mark::{Mark, Reason};
+use warren_model::message::extension;
 use warren_model::{ConsumerId, Credit, Subscription, Terms};
 
-/// Gives a message to the sink as a consumer is to see it; returns the bytes of that.
+/// Gives a message to the sink as a consumer is to see it; returns the bytes that its session will
+/// give credit for.
 #[inline]
 fn send(
     to: ConsumerId,
@@ -30,7 +32,7 @@ fn send(
             len,
         },
     );
-    len
+    len - extension(&block[offset as usize..][..len as usize]).len() as u32
 }
 
 impl Queue {
@@ -53,7 +55,7 @@ impl Queue {
     /// answer: the messages that it was given lie in their places again.
     fn begin_anew(&mut self, id: ConsumerId, context: &mut impl Context) {
         if self.consumers.is_away(id) {
-            self.dismiss(id, Return::Lost, context);
+            self.dismiss(id, Cause::LinkLost, context);
         }
     }
 
@@ -103,7 +105,7 @@ impl Queue {
         self.flow.get_no_ack += u64::from(no_ack);
         self.send_taken(id, seen.position, context);
         if no_ack && self.replicated.is_none() {
-            self.remove(seen.position);
+            self.remove(seen.position, Cause::Taken);
         } else {
             let holder = self.consumers.holder_at(id);
             self.hold(holder, &seen, context.now_ms());
@@ -133,7 +135,7 @@ impl Queue {
         {
             let len = self.send_taken(self.consumers.get(index).id, seen.position, context);
             if !self.delivered(index, &seen, len, context.now_ms()) {
-                self.remove(seen.position);
+                self.remove(seen.position, Cause::Taken);
             }
         }
         if self.ready.len() > 0 && self.consumers.any_waits_for_leave() {
@@ -161,7 +163,10 @@ impl Queue {
         let to = self.consumers.get(index).id;
         let len = send(to, (seen.position, record), (false, None), context);
         if !self.delivered(index, seen, len, context.now_ms()) {
-            self.log(Change::Settled(seen.position..seen.position + 1));
+            self.log(Change::Settled(
+                seen.position..seen.position + 1,
+                Cause::Taken,
+            ));
         } else if keeps {
             self.records.push(seen.position, record);
         }

@@ -5,6 +5,7 @@
 //! new leader sends again what it finds dying, so a dead letter arrives at least once.
 
 use super::{Context, Queue};
+use crate::cause::Cause;
 use crate::mark::{Mark, Reason, State};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -128,7 +129,7 @@ impl Queue {
     pub(super) fn die(&mut self, position: u64, reason: Reason, rules_are_current: bool) {
         if self.rules.dead_letters.is_none() && rules_are_current && reason != Reason::DeliveryLimit
         {
-            return self.drop_dead(position);
+            return self.drop_dead(position, reason.into());
         }
         self.marks.remove(&position);
         let is_replicated = self.replicated.is_some();
@@ -141,12 +142,13 @@ impl Queue {
         self.log_mark(
             position,
             Mark::default().standing(State::Dying(reason), number),
+            reason.into(),
         );
     }
 
-    fn drop_dead(&mut self, position: u64) {
+    fn drop_dead(&mut self, position: u64, cause: Cause) {
         self.flow.drop += 1;
-        self.remove(position);
+        self.remove(position, cause);
     }
 
     /// The log has applied a mark that this queue gave.
@@ -204,7 +206,7 @@ impl Queue {
         if fate == Fate::Taken {
             dead.dying -= 1;
             self.flow.dead_letter += 1;
-            return self.remove(position);
+            return self.remove(position, Cause::Forwarded);
         }
         let parks = fate == Fate::Unroutable && self.rules.strategy() != Some(Strategy::AtMostOnce);
         self.bury(position, reason, parks, now_ms);
@@ -214,12 +216,13 @@ impl Queue {
     fn bury(&mut self, position: u64, reason: Reason, parks: bool, since_ms: u64) {
         self.dead().dying -= 1;
         if !parks {
-            return self.drop_dead(position);
+            return self.drop_dead(position, Cause::Unroutable);
         }
         self.put_away(position);
         self.log_mark(
             position,
             Mark::default().standing(State::Parked(reason), since_ms),
+            Cause::Unroutable,
         );
         let bytes = self.records.get(position).map_or(0, |record| record.len);
         let dead = self.dead();
@@ -237,7 +240,7 @@ impl Queue {
             && let Some((&oldest, _)) = dead.parked.first_key_value()
         {
             dead.unpark(oldest);
-            self.drop_dead(oldest);
+            self.drop_dead(oldest, Cause::Unroutable);
         }
     }
 

@@ -4,13 +4,14 @@
 //! Cost: a queue looks at its head only, unless it asks for exact expiry. Then it keeps 16 bytes for
 //! each ready message, which a new leader gathers by reading them bit by bit.
 
-use super::settling::Return;
-use super::{Context, Queue, Seen};
+use super::{Context, Queue, STEPS_MAX, Seen};
+use crate::calls::Age;
+use crate::cause::Cause;
 use crate::mark::{Mark, Reason, State, after};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::ops::Range;
-use warren_model::{Rules, Terms, planted};
+use warren_model::{ConsumerId, Rules, Terms, planted};
 
 /// The deadline of a message that has none.
 const NEVER: u64 = u64::MAX;
@@ -161,6 +162,7 @@ impl Queue {
     /// Returns the next deadline.
     fn expire_anywhere(&mut self, context: &mut impl Context) -> u64 {
         let now_ms = context.now_ms();
+        self.read_deadlines(context);
         while let Some(&Reverse((deadline_ms, position))) = self.expiry.deadlines.peek()
             && deadline_ms <= now_ms
             && self.step()
@@ -173,13 +175,6 @@ impl Queue {
                 self.die(position, Reason::Expired, true);
             }
         }
-        while !self.expiry.unread.is_empty() && self.step() {
-            let position = self.expiry.unread.last_mut().and_then(Iterator::next);
-            self.expiry.unread.pop_if(|run| run.start == run.end);
-            if let Some(seen) = position.and_then(|position| self.see_ready(position, context)) {
-                self.watch_deadline(&seen);
-            }
-        }
         if self.expiry.deadlines.len() as u64 > 2 * self.ready.len() + STALE_MIN {
             let mut deadlines = std::mem::take(&mut self.expiry.deadlines).into_vec();
             deadlines.retain(|Reverse((_, at))| self.ready.contains(*at, self.due_ms(*at)));
@@ -188,8 +183,26 @@ impl Queue {
             deadlines.shrink_to_fit();
             self.expiry.deadlines = deadlines.into();
         }
+        if !self.expiry.unread.is_empty() {
+            return now_ms;
+        }
         let next = self.expiry.deadlines.peek();
         next.map_or(NEVER, |Reverse((deadline_ms, _))| *deadline_ms)
+    }
+
+    /// Gathers some more deadlines. It takes none of the queue's steps, since gets would wait for
+    /// those, and a delivery looks at its own message's deadline anyway.
+    fn read_deadlines(&mut self, context: &mut impl Context) {
+        for _ in 0..STEPS_MAX {
+            let Some(run) = self.expiry.unread.last_mut() else {
+                return;
+            };
+            let position = run.next();
+            self.expiry.unread.pop_if(|run| run.start == run.end);
+            if let Some(seen) = position.and_then(|position| self.see_ready(position, context)) {
+                self.watch_deadline(&seen);
+            }
+        }
     }
 
     /// Looks at a message if it is ready.
@@ -221,6 +234,22 @@ impl Queue {
             let priority = self.priority(seen.head.priority);
             self.line_up(position, priority, seen.head.body_bytes, mark);
             self.watch_deadline(&seen);
+        }
+    }
+
+    /// A consumer has held messages since before it was attached to this leader.
+    pub(crate) fn backdate(&mut self, id: ConsumerId, ages: &[Age], now_ms: u64) {
+        let index = self.consumers.index_of(id);
+        let Some(consumer) = index.and_then(|index| self.consumers.get_mut(index)) else {
+            return;
+        };
+        for age in ages {
+            if let Some(mut holding) = consumer.holdings.remove(age.position) {
+                holding.since_ms = holding.since_ms.min(now_ms.saturating_sub(age.held_ms));
+                consumer.holdings.insert(holding);
+                self.expiry
+                    .watch_holding(&consumer.terms, &self.rules, holding.since_ms);
+            }
         }
     }
 
@@ -256,7 +285,7 @@ impl Queue {
             let holder = self.consumers.holder_at(id);
             for position in &positions {
                 if let Some(holding) = self.unhold(holder, *position) {
-                    self.put_back(&holding, Return::Postponed, context);
+                    self.put_back(&holding, Cause::TimedOut, context);
                 }
             }
             self.consumers.relieved(holder);

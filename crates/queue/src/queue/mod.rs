@@ -30,6 +30,7 @@ pub(crate) use context::{Change, Context, Delivery, Sink};
 pub use dying::{DeadLetter, Fate, PARKED_MAX};
 pub(crate) use records::{Record, Records};
 
+use crate::cause::Cause;
 use crate::index::FIRST;
 use crate::mark::{Mark, State};
 use crate::numbers::{Counts, Flow};
@@ -254,11 +255,11 @@ impl Queue {
 
     /// A message that is in no state any more is gone for good.
     #[inline]
-    fn remove(&mut self, position: u64) {
+    fn remove(&mut self, position: u64, cause: Cause) {
         self.records.release(position);
         if !self.marks.is_empty() {
             self.marks.remove(&position);
         }
-        self.log(Change::Settled(position..position + 1));
+        self.log(Change::Settled(position..position + 1, cause));
     }
 }

@@ -3,6 +3,7 @@
 use super::ready::Ready;
 use super::{Change, Context, Queue};
 use crate::calls::{Cursor, Found, Shelf};
+use crate::cause::Cause;
 use crate::mark::{Mark, State};
 use crate::numbers::Details;
 
@@ -79,12 +80,12 @@ impl Queue {
             self.marks
                 .extract_if(run.clone(), |_, _| true)
                 .for_each(drop);
-            self.log(Change::Settled(run));
+            self.log(Change::Settled(run, Cause::Purged));
         }
         let mut delayed: Vec<u64> = delayed.into_iter().map(|(_, position)| position).collect();
         delayed.sort_unstable();
         for position in &delayed {
-            self.remove(*position);
+            self.remove(*position, Cause::Purged);
         }
         ready.len() + delayed.len() as u64
     }
@@ -160,7 +161,7 @@ impl Queue {
                 Shelf::Parked => self.dead().unpark(position),
             };
             if was_there {
-                self.remove(position);
+                self.remove(position, Cause::Removed);
                 removed += 1;
             }
         }
@@ -181,7 +182,7 @@ impl Queue {
                 && let Some(seen) = self.see(position, context)
             {
                 self.dead().unpark(position);
-                self.log_mark(position, mark);
+                self.log_mark(position, mark, Cause::Unparked);
                 let priority = self.priority(seen.head.priority);
                 self.line_up(position, priority, seen.head.body_bytes, mark);
                 self.watch_deadline(&seen);

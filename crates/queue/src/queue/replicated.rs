@@ -2,6 +2,7 @@
 //! from the log and the store, and gathers the changes that the log is to have.
 
 use super::{Change, Context, Queue, Records, Service};
+use crate::cause::Cause;
 use crate::index::{Extent, Index};
 use crate::mark::{Mark, State};
 use std::collections::BTreeSet;
@@ -188,11 +189,13 @@ impl Queue {
             return;
         };
         match (changes.last_mut(), &change) {
-            (Some(Change::Settled(last)), Change::Settled(run)) if last.end == run.start => {
+            (Some(Change::Settled(last, of_last)), Change::Settled(run, cause))
+                if last.end == run.start && of_last == cause =>
+            {
                 last.end = run.end;
             }
-            (Some(Change::Marked(last, same)), Change::Marked(run, mark))
-                if last.end == run.start && same == mark =>
+            (Some(Change::Marked(last, same, of_last)), Change::Marked(run, mark, cause))
+                if last.end == run.start && same == mark && of_last == cause =>
             {
                 last.end = run.end;
             }
@@ -200,8 +203,8 @@ impl Queue {
         }
     }
 
-    pub(super) fn log_mark(&mut self, position: u64, mark: Mark) {
-        self.log(Change::Marked(position..position + 1, mark));
+    pub(super) fn log_mark(&mut self, position: u64, mark: Mark, cause: Cause) {
+        self.log(Change::Marked(position..position + 1, mark, cause));
     }
 
     /// The changes since this was last asked, in order.

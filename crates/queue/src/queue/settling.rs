@@ -2,19 +2,9 @@
 
 use super::holdings::Holding;
 use super::{ConsumeError, Context, Queue};
+use crate::cause::Cause;
 use crate::mark::{Mark, Reason, State};
 use warren_model::{ConsumerId, SessionId, Settlement, Subscription, Terms, planted};
-
-/// How a message comes back.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Return {
-    /// basic.nack, basic.recover or a consumer timeout: not now.
-    Postponed,
-    /// basic.reject, or its channel has ended.
-    Failed,
-    /// It was lost with a link, and no client has seen it.
-    Lost,
-}
 
 impl Queue {
     /// `id` settles messages, by position. Positions that it does not hold are passed over: the
@@ -38,12 +28,13 @@ impl Queue {
             let Some(holding) = holding else { continue };
             settled += 1;
             match settlement {
-                Settlement::Accept | Settlement::Taken | Settlement::Got => self.remove(position),
+                Settlement::Accept => self.remove(position, Cause::Accepted),
+                Settlement::Taken | Settlement::Got => self.remove(position, Cause::Taken),
                 Settlement::Discard => {
                     self.die(position, Reason::Rejected, context.rules_are_current())
                 }
-                Settlement::Requeue => self.put_back(&holding, Return::Postponed, context),
-                Settlement::Fail => self.put_back(&holding, Return::Failed, context),
+                Settlement::Requeue => self.put_back(&holding, Cause::Returned, context),
+                Settlement::Fail => self.put_back(&holding, Cause::Failed, context),
             }
         }
         if settlement == Settlement::Accept {
@@ -85,13 +76,11 @@ impl Queue {
     }
 
     /// A message that was held goes back to its place, unless the rules delay it or end it.
-    pub(super) fn put_back(&mut self, holding: &Holding, how: Return, context: &mut impl Context) {
+    pub(super) fn put_back(&mut self, holding: &Holding, cause: Cause, context: &mut impl Context) {
         let position = holding.position;
         let mut mark = self.marks.get(&position).copied().unwrap_or_default();
         mark.returns = mark.returns.saturating_add(1);
-        mark.failures = mark
-            .failures
-            .saturating_add(u32::from(how == Return::Failed));
+        mark.failures = mark.failures.saturating_add(u32::from(cause.is_failure()));
         if self
             .rules
             .delivery_limit
@@ -99,26 +88,36 @@ impl Queue {
         {
             return self.die(position, Reason::DeliveryLimit, context.rules_are_current());
         }
-        let retry = self.rules.retry.filter(|retry| match how {
-            Return::Postponed => retry.after_return,
-            Return::Failed => retry.after_failure,
-            Return::Lost => false,
-        });
-        if let Some(retry) = retry {
-            let mark = mark.delayed(
-                context.now_ms(),
-                retry.pause_ms(mark.failures, mark.returns),
-            );
-            self.log_mark(position, mark);
+        if let Some(pause_ms) = self.pause_ms(&mark, cause) {
+            let mark = mark.delayed(context.now_ms(), pause_ms);
+            self.log_mark(position, mark, cause);
             return self.delay(position, mark);
         }
-        self.log_mark(position, mark);
+        self.log_mark(position, mark, cause);
         self.line_up(position, holding.priority, holding.body_bytes, mark);
         if self.rules.exact_expiry
             && let Some(seen) = self.see(position, context)
         {
             self.watch_deadline(&seen);
         }
+    }
+
+    /// The time that a message waits after it came back.
+    fn pause_ms(&self, mark: &Mark, cause: Cause) -> Option<u64> {
+        let retry = self.rules.retry.filter(|retry| {
+            if cause.is_failure() {
+                retry.after_failure
+            } else {
+                retry.after_return && cause != Cause::LinkLost
+            }
+        });
+        let of_retry = retry.map(|retry| retry.pause_ms(mark.failures, mark.returns));
+        // The consumer may still be working on it, behind a node that is only cut off.
+        let of_node = self
+            .rules
+            .disconnected_timeout_ms
+            .filter(|ms| *ms > 0 && cause == Cause::NodeLost);
+        of_retry.max(of_node)
     }
 
     /// A marked message is ready.
@@ -135,30 +134,35 @@ impl Queue {
     }
 
     /// A consumer or getter goes, and its messages go back.
-    pub(super) fn dismiss(&mut self, id: ConsumerId, how: Return, context: &mut impl Context) {
+    pub(super) fn dismiss(&mut self, id: ConsumerId, cause: Cause, context: &mut impl Context) {
         let holdings = self.consumers.remove(id).unwrap_or_default();
-        self.put_all_back(holdings.iter().collect(), how, context);
+        self.put_all_back(holdings.iter().collect(), cause, context);
     }
 
     fn put_all_back(
         &mut self,
         mut holdings: Vec<Holding>,
-        how: Return,
+        cause: Cause,
         context: &mut impl Context,
     ) {
         holdings.sort_by_key(|holding| holding.position);
         for holding in holdings {
             self.unacked -= 1;
             self.unacked_bytes -= u64::from(holding.body_bytes);
-            self.put_back(&holding, how, context);
+            self.put_back(&holding, cause, context);
         }
     }
 
-    /// These go because their channels have ended. True if the queue had consumers and has none now.
-    fn dismiss_all(&mut self, ids: &[ConsumerId], context: &mut impl Context) -> bool {
+    /// True if the queue had consumers and has none now.
+    fn dismiss_all(
+        &mut self,
+        ids: &[ConsumerId],
+        cause: Cause,
+        context: &mut impl Context,
+    ) -> bool {
         let had = self.consumers.len() > 0;
         for id in ids {
-            self.dismiss(*id, Return::Failed, context);
+            self.dismiss(*id, cause, context);
         }
         self.pump(context);
         had && self.consumers.len() == 0
@@ -166,12 +170,17 @@ impl Queue {
 
     /// A consumer's or getter's channel is closed. True if it was the last consumer.
     pub(crate) fn release(&mut self, id: ConsumerId, context: &mut impl Context) -> bool {
-        self.dismiss_all(&[id], context)
+        self.dismiss_all(&[id], Cause::ChannelLost, context)
     }
 
     /// A session is gone. True if it had the last consumer.
-    pub(crate) fn session_gone(&mut self, session: SessionId, context: &mut impl Context) -> bool {
-        self.dismiss_all(&self.consumers.of_session(session), context)
+    pub(crate) fn session_gone(
+        &mut self,
+        session: SessionId,
+        cause: Cause,
+        context: &mut impl Context,
+    ) -> bool {
+        self.dismiss_all(&self.consumers.of_session(session), cause, context)
     }
 
     /// Whether a session has a consumer here, or holds a message.
@@ -190,7 +199,7 @@ impl Queue {
     pub(crate) fn session_back(&mut self, session: SessionId, context: &mut impl Context) -> bool {
         let mut ids = self.consumers.of_session(session);
         ids.retain(|id| self.consumers.is_away(*id));
-        self.dismiss_all(&ids, context)
+        self.dismiss_all(&ids, Cause::ChannelLost, context)
     }
 
     /// A consumer that another leader or link has served says which messages it holds. Others that
@@ -221,7 +230,7 @@ impl Queue {
             }
         }
         self.consumers.relieved(holder);
-        self.put_all_back(before.iter().collect(), Return::Lost, context);
+        self.put_all_back(before.iter().collect(), Cause::LinkLost, context);
         self.pump(context);
         added.map(|()| lost)
     }

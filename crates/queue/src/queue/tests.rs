@@ -190,7 +190,7 @@ fn a_gone_session_gives_everything_back_and_a_cancelled_consumer_keeps_what_it_h
     );
     assert_eq!(q.settle(id(1), &[FIRST], Settlement::Accept, &mut out), 1);
     assert!(
-        !q.session_gone(id(1).session, &mut out),
+        !q.session_gone(id(1).session, Cause::ChannelLost, &mut out),
         "it had no consumer any more"
     );
     assert_eq!(

@@ -65,13 +65,3 @@ impl ExchangeType for Delayed {
         self.0.reads_message()
     }
 }
-
-impl crate::Table {
-    /// Whether the header `x-delay` counts in a publish to this exchange.
-    pub fn delays(&self, vhost: &str, exchange: &[u8]) -> bool {
-        let slot = self
-            .find_vhost(vhost)
-            .and_then(|vhost| self.find_exchange(vhost, exchange));
-        slot.is_some_and(|slot| matches!(self.exchanges[slot].matcher, Matcher::Delayed(_)))
-    }
-}

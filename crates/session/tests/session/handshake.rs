@@ -523,3 +523,29 @@ fn a_new_secret_cancels_consumers_that_may_no_longer_read() {
     };
     peer.expect(&[M(1, cancel.into())]);
 }
+
+#[test]
+fn a_login_by_challenge_takes_the_setting_and_the_right_answer() {
+    for (rabbit_cr_demo, response, verdict) in [
+        (true, &b"My password is secret"[..], true),
+        (true, b"My password is wrong", false),
+        (true, b"secret", false),
+        (false, b"My password is secret", false),
+    ] {
+        let mut peer = Peer::accepted(Limits {
+            rabbit_cr_demo,
+            ..Limits::default()
+        });
+        peer.send(&PROTOCOL_HEADER);
+        peer.send(&start_ok("RABBIT-CR-DEMO", b"guest", &[]));
+        let is_asked = matches!(
+            frames(peer.session.out())[1],
+            M(0, Method::ConnectionSecure(_))
+        );
+        peer.send(&frame(0, wire::ConnectionSecureOk { response }));
+        assert_eq!(
+            (is_asked, peer.session.login_verdict()),
+            (rabbit_cr_demo, Some(verdict))
+        );
+    }
+}

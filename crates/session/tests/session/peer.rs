@@ -105,6 +105,10 @@ pub fn session_id() -> SessionId {
 }
 
 impl Host for FakeHost {
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
     fn session(&self) -> SessionId {
         session_id()
     }

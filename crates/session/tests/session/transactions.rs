@@ -92,7 +92,7 @@ fn a_new_leader_hears_of_messages_whose_acks_are_not_committed() {
     ack(&mut peer, 0, true);
     peer.session.lost(1, &[12]);
     let mut held = Vec::new();
-    peer.session.each_held(|_, position| held.push(position));
+    peer.session.each_held(|_, position, _| held.push(position));
     assert_eq!(held, [11, 13, 14]);
 }
 

@@ -259,6 +259,8 @@ pub struct LimitsSection {
     pub frame_max: u32,
     /// Largest frame before the client has logged in, from 4 to 128 KiB.
     pub initial_frame_max: u32,
+    /// The login mechanism `RABBIT-CR-DEMO` is offered.
+    pub rabbit_cr_demo: bool,
     /// Heartbeat suggested to clients, in seconds; 0: none.
     pub heartbeat_s: u16,
     /// Largest message body in bytes, at most 512 MiB.
@@ -282,6 +284,7 @@ impl Default for LimitsSection {
             channel_max: 2047,
             frame_max: 131_072,
             initial_frame_max: 65_536,
+            rabbit_cr_demo: false,
             heartbeat_s: 60,
             message_bytes_max: 16 << 20,
             memory_watermark: 0.6,

@@ -1,4 +1,4 @@
-//! The direction of imports among the folders of `crates/node`.
+//! The direction of imports among the folders of `crates/node`, and that none adds to `Node`.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ const ROOMS: [&str; 7] = [
     "operators",
 ];
 
-/// The imports that go the wrong way. Tests may put any rooms together.
+/// Imports that go the wrong way, and additions to `Node`. Tests may put any rooms together.
 pub fn complaints(source: &Path) -> Result<Vec<String>> {
     let mut complaints = Vec::new();
     for (rank, room) in ROOMS.iter().enumerate() {
@@ -33,6 +33,9 @@ pub fn complaints(source: &Path) -> Result<Vec<String>> {
                     .filter(|above| imports(&text, above));
                 let file = path.display();
                 complaints.extend(above.map(|above| format!("{file}: {room} imports {above}")));
+                if text.lines().any(|line| line == "impl Node {") {
+                    complaints.push(format!("{file}: {room} adds methods to Node"));
+                }
             }
         }
     }
@@ -60,6 +63,9 @@ mod tests {
         let text = "use crate::access::A;\n/// [`crate::shards`]\nuse crate::lanes::B;\nmod tests {\nuse crate::operators;";
         fs::write(&file, text)?;
         let expected = format!("{}: sessions imports lanes", file.display());
+        assert_eq!(complaints(source.path())?, [expected]);
+        fs::write(&file, "impl Node {\n}")?;
+        let expected = format!("{}: sessions adds methods to Node", file.display());
         assert_eq!(complaints(source.path())?, [expected]);
         Ok(())
     }

@@ -8,8 +8,8 @@
 
 mod reading;
 
-use crate::inquiry::Inquiry;
-use crate::node::Node;
+use crate::node::inquiry::Inquiry;
+use crate::operators::Operators;
 use parking_lot::Mutex;
 use reading::{Last, Reading};
 use serde::{Deserialize, Serialize};
@@ -127,22 +127,22 @@ pub(crate) struct History {
     recorder: tokio::sync::Mutex<()>,
 }
 
-impl Node {
+impl Operators<'_> {
     /// The samples that are kept, the oldest first.
-    pub fn history(&self) -> Vec<Arc<Sample>> {
-        self.history.samples.lock().iter().cloned().collect()
+    pub fn history(self) -> Vec<Arc<Sample>> {
+        self.node.history.samples.lock().iter().cloned().collect()
     }
 
     /// Takes samples until it is dropped. Of several callers, one records at a time.
-    pub async fn record_history(self: Arc<Self>) {
-        let _turn = self.history.recorder.lock().await;
+    pub async fn record_history(self) {
+        let _turn = self.node.history.recorder.lock().await;
         loop {
             // Nodes whose clocks agree ask at the same time, and share their readings.
             let now = SystemTime::now().duration_since(UNIX_EPOCH);
             let past_ms = now.unwrap_or_default().as_millis() % PERIOD.as_millis();
             tokio::time::sleep(PERIOD - Duration::from_millis(past_ms as u64)).await;
             let sample = Arc::new(self.sample().await);
-            let mut samples = self.history.samples.lock();
+            let mut samples = self.node.history.samples.lock();
             if samples.len() == SAMPLES {
                 samples.pop_front();
             }
@@ -150,21 +150,22 @@ impl Node {
         }
     }
 
-    async fn sample(self: &Arc<Self>) -> Sample {
+    async fn sample(self) -> Sample {
         let at = Instant::now();
-        let all_know = self.metadata().table().read().level() >= Level::HISTORY;
+        let all_know = self.node.metadata().table().level() >= Level::HISTORY;
         let ask = |node| async move {
-            if !all_know && node != self.id() {
+            if !all_know && node != self.node.id() {
                 return None;
             }
-            self.ask::<Reading>(node, &Inquiry::Reading, at + READING_DEADLINE)
+            self.node
+                .ask::<Reading>(node, &Inquiry::Reading, at + READING_DEADLINE)
                 .await
         };
-        let observed = self.of_all(ask).await;
+        let observed = self.node.of_all(ask).await;
         let readings = observed.answers.iter();
         let mut led: Vec<u16> = readings.flat_map(|(_, of)| &of.led).copied().collect();
         led.sort_unstable();
-        let cluster = self.metadata().table().read().cluster();
+        let cluster = self.node.metadata().table().read().cluster();
         let shards = cluster.map_or(0, |(_, shards)| shards);
         let mut sample = Sample {
             at,

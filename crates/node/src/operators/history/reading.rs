@@ -2,7 +2,7 @@
 
 use super::{Busiest, Figures, Load, Sample};
 use crate::QueueStats;
-use crate::node::Node;
+use crate::operators::Operators;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -62,25 +62,25 @@ pub(super) struct Last {
     processor_ticks: u64,
 }
 
-impl Node {
-    pub(crate) async fn reading(&self) -> Reading {
-        let mut last = self.history.last.lock().await;
+impl Operators<'_> {
+    pub(crate) async fn reading(self) -> Reading {
+        let mut last = self.node.history.last.lock().await;
         if last.at.is_none_or(|at| at.elapsed() >= FRESH) {
             *last = self.read_after(&last).await;
         }
         last.reading.clone()
     }
 
-    async fn read_after(&self, last: &Last) -> Last {
+    async fn read_after(self, last: &Last) -> Last {
         let told = self.counts_here(None).await;
         let (at, clients) = (Instant::now(), self.flow_of_clients());
-        let over = at - last.at.unwrap_or(self.started());
+        let over = at - last.at.unwrap_or(self.node.started());
         let seconds = over.as_secs_f32().max(f32::EPSILON);
         let mut all = rates(clients, last.clients, seconds);
         let (mut vhosts, mut queues) = (BTreeMap::<String, Figures>::new(), Vec::new());
         for chunk in told.queues.chunks(CHUNK) {
             tokio::task::yield_now().await;
-            let table = self.metadata().table().read();
+            let table = self.node.metadata().table().read();
             for (id, counts, stats) in chunk {
                 let before = last.queues.get(id).copied().unwrap_or_default();
                 let figures = Figures {
@@ -127,8 +127,8 @@ impl Node {
         }
     }
 
-    fn flow_of_clients(&self) -> Flow {
-        let stats = self.counters().message_stats();
+    fn flow_of_clients(self) -> Flow {
+        let stats = self.node.counters().message_stats();
         let total = |name: &str| stats.get(name).map_or(0, |rated| rated.total);
         let delivered = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
         Flow {

@@ -2,11 +2,11 @@
 
 use super::{ATTACHMENT_SHIFT, Asked, Attachment, Client, Then};
 use crate::node::COMMAND_DEADLINE;
-use crate::wire::Ask;
+use crate::wire::{Age, Ask};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 use warren_model::command::Place;
-use warren_model::{NodeId, ShardId};
+use warren_model::{Level, NodeId, ShardId};
 use warren_session::Session;
 
 impl Client {
@@ -51,7 +51,8 @@ impl Client {
             .map(|(c, _)| *c)
             .collect();
         if !consumers.is_empty() {
-            let mut held = held_by(session, |c| self.attachments.get(&c).is_some_and(of_shard));
+            let mut held =
+                self.held_by(session, |c| self.attachments.get(&c).is_some_and(of_shard));
             let mut consumers = consumers;
             consumers.sort_unstable();
             for consumer in consumers {
@@ -70,7 +71,7 @@ impl Client {
     }
 
     /// Attaches a consumer of a replicated queue to the shard's leader, with what it holds.
-    pub(super) fn reattach(&mut self, consumer: u32, mut held: BTreeMap<u32, Vec<u64>>) {
+    pub(super) fn reattach(&mut self, consumer: u32, mut held: BTreeMap<u32, Vec<Age>>) {
         let Some(attachment) = self.attachments.get_mut(&consumer) else {
             return;
         };
@@ -78,13 +79,7 @@ impl Client {
             .asked
             .values()
             .any(|a| matches!(a.ask, Ask::Consume { consumer: c, .. } if c == consumer));
-        let count = attachment.count << ATTACHMENT_SHIFT;
-        let holds: Vec<u64> = held
-            .remove(&consumer)
-            .unwrap_or_default()
-            .into_iter()
-            .map(|position| position & !count)
-            .collect();
+        let holds = held.remove(&consumer).unwrap_or_default();
         if pending || (!attachment.consumes && holds.is_empty()) {
             return;
         }
@@ -93,18 +88,18 @@ impl Client {
 
     /// Tells a shard's leader what a consumer is and holds now, even if that is nothing.
     pub(super) fn attach_anew(&mut self, session: &Session, consumer: u32) {
-        let holds = held_by(session, |c| c == consumer).remove(&consumer);
+        let holds = self.held_by(session, |c| c == consumer).remove(&consumer);
         self.state_holds(consumer, holds.unwrap_or_default());
     }
 
-    fn state_holds(&mut self, consumer: u32, holds: Vec<u64>) {
+    fn state_holds(&mut self, consumer: u32, ages: Vec<Age>) {
         let Some(attachment) = self.attachments.get(&consumer) else {
             return;
         };
         let ask = Ask::Reattach {
             consumer,
             subscription: attachment.consumes.then_some(attachment.subscription),
-            holds,
+            holds: ages.iter().map(|age| age.position).collect(),
         };
         let queue = attachment.queue;
         self.asked
@@ -117,6 +112,12 @@ impl Client {
             ask,
             Then::Reattached(consumer),
         );
+        if !ages.is_empty()
+            && self.node.metadata().table().level() >= Level::AGES
+            && let Some(address) = self.node.owner_of(queue)
+        {
+            self.tell(address, queue.id, Ask::Ages { consumer, ages });
+        }
     }
 
     /// The ring has changed: consumers whose queue has another owner now are attached there.
@@ -175,15 +176,22 @@ impl Client {
             );
         }
     }
-}
 
-/// What some of a session's consumers hold.
-pub(super) fn held_by(session: &Session, wanted: impl Fn(u32) -> bool) -> BTreeMap<u32, Vec<u64>> {
-    let mut held: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
-    session.each_held(|consumer, position| {
-        if wanted(consumer) {
-            held.entry(consumer).or_default().push(position);
-        }
-    });
-    held
+    /// The messages that some of a session's consumers hold.
+    pub(super) fn held_by(
+        &self,
+        session: &Session,
+        wanted: impl Fn(u32) -> bool,
+    ) -> BTreeMap<u32, Vec<Age>> {
+        let mut held: BTreeMap<u32, Vec<Age>> = BTreeMap::new();
+        session.each_held(|consumer, position, since_ms| {
+            if wanted(consumer) {
+                held.entry(consumer).or_default().push(Age {
+                    position: position % (1 << ATTACHMENT_SHIFT),
+                    held_ms: self.now_ms - since_ms,
+                });
+            }
+        });
+        held
+    }
 }

@@ -22,6 +22,10 @@ use warren_routing::{binding_record, check_not_default, exchange_record, queue_r
 use warren_session::{Check, Host, Publish, Published, Reply, Request};
 
 impl Host for Client {
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
     fn session(&self) -> SessionId {
         self.id
     }
@@ -31,13 +35,17 @@ impl Host for Client {
     }
 
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Option<Result<(), String>> {
-        match self.node.begin_login(user, password, self.peer.ip()) {
+        match self
+            .node
+            .access()
+            .begin_login(user, password, self.peer.ip())
+        {
             Begun::Done(verdict) => Some(verdict),
             Begun::Check(check) => {
                 let (node, inbox) = (self.node.clone(), self.inbox.clone());
                 tokio::spawn(async move {
                     let verdict = tokio::select! {
-                        verdict = node.check_login(check) => verdict,
+                        verdict = node.access().check_login(check) => verdict,
                         // Whoever has left needs no verdict.
                         () = inbox.closed() => return,
                     };
@@ -49,7 +57,7 @@ impl Host for Client {
     }
 
     fn admit(&mut self, user: &str) -> Result<(), String> {
-        self.node.admit(user, self.peer.ip())
+        self.node.access().admit(user, self.peer.ip())
     }
 
     fn open_vhost(&mut self, user: &str, vhost: &str) -> Result<(), Refusal> {
@@ -60,7 +68,7 @@ impl Host for Client {
         let permitted = table.permission(user, vhost).is_some();
         let bounds = ConnectionBounds::of(&table, vhost, user);
         drop(table);
-        let in_use = self.node.in_use();
+        let in_use = &self.node.access.in_use;
         self.used = in_use.open(vhost, user, bounds, permitted)?;
         if !permitted {
             let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
@@ -71,7 +79,7 @@ impl Host for Client {
         }
         self.vhost = vhost.to_owned();
         self.user = user.to_owned();
-        self.node.usage_changed();
+        self.node.access().usage_changed();
         Ok(())
     }
 
@@ -83,17 +91,17 @@ impl Host for Client {
         };
         if let Some(used) = &mut self.used {
             let closed = used.channels().saturating_sub(open as u64);
-            let opened = node.in_use().open_channel(used, open as u64, bound);
+            let opened = node.access.in_use.open_channel(used, open as u64, bound);
             node.counters().churn.count(Churned::ChannelClosed, closed);
             opened?;
             node.counters().churn.count(Churned::ChannelOpened, 1);
-            node.usage_changed();
+            node.access().usage_changed();
         }
         Ok(())
     }
 
     fn has_room(&self) -> bool {
-        !self.node.alarm()
+        !self.node.alarms().alarm()
     }
 
     fn may_look_up(&mut self) -> Result<bool, Refusal> {
@@ -281,7 +289,7 @@ impl Host for Client {
         match request {
             Request::Propose(mut command) => {
                 if command == Command::Barrier {
-                    let level = self.node.metadata().table().read().level();
+                    let level = self.node.metadata().table().level();
                     command = Command::barrier_at(level, &self.vhost, self.id);
                 }
                 if let Command::DeclareQueue(DeclareQueue {

@@ -145,6 +145,8 @@ pub(crate) struct Client {
     used: Option<Used>,
     /// Whether this node may route now; asked anew each turn.
     routable: bool,
+    /// The turn's beginning, since the node's start.
+    now_ms: u64,
     unroutable_since: Option<Instant>,
     publisher: Publisher,
     transactions: Transactions,
@@ -189,6 +191,7 @@ impl Client {
             permissions: Permissions::default(),
             used: None,
             routable: false,
+            now_ms: 0,
             unroutable_since: None,
             transactions: Transactions::default(),
             reply_addresses: BTreeMap::new(),
@@ -226,6 +229,7 @@ impl Client {
 
     /// Called at the start of each turn.
     pub(crate) fn refresh(&mut self) {
+        self.now_ms = self.node.started().elapsed().as_millis() as u64;
         self.routable = self.node.metadata().may_route();
         if self.routable {
             self.unroutable_since = None;
@@ -234,12 +238,12 @@ impl Client {
 
     /// Whether publishes are taken now.
     pub(crate) fn can_publish(&self) -> bool {
-        self.routable && !self.node.alarm()
+        self.routable && !self.node.alarms().alarm()
     }
 
     /// Keeps the account of connections and channels: after a turn, so that a close has counted before the client is told of it.
     pub(crate) fn count_use(&mut self, session: &Session) {
-        let in_use = self.node.in_use();
+        let in_use = &self.node.access.in_use;
         let changed = match (&mut self.used, session.phase()) {
             (None, _) => false,
             (Some(used), Phase::Running) => {
@@ -254,7 +258,7 @@ impl Client {
             (Some(_), _) => self.count_out(),
         };
         if changed {
-            self.node.usage_changed();
+            self.node.access().usage_changed();
         }
     }
 
@@ -267,7 +271,7 @@ impl Client {
             .counters()
             .churn
             .count(Churned::ChannelClosed, closed);
-        self.node.in_use().close(used);
+        self.node.access.in_use.close(used);
         true
     }
 
@@ -356,7 +360,7 @@ impl Client {
 
     /// Whether all nodes know what level 3 has added to the calls of sessions.
     fn knows_rules(&self) -> bool {
-        self.node.metadata().table().read().level() >= warren_model::Level::QUEUE_RULES
+        self.node.metadata().table().level() >= warren_model::Level::QUEUE_RULES
     }
 
     pub(crate) fn set_single_active(&mut self, consumer: u32, active: bool) {
@@ -435,7 +439,7 @@ impl Client {
         self.flush();
         self.purge_what_waited();
         if self.count_out() {
-            self.node.usage_changed();
+            self.node.access().usage_changed();
         }
         self.publisher.leave();
         if self.exclusive {

@@ -25,7 +25,7 @@ impl Client {
             }
             return Published::Unavailable("this node has lost contact with the majority of the cluster and does not route; connect to another node".into());
         }
-        if self.node.alarm() {
+        if self.node.alarms().alarm() {
             return Published::Hold;
         }
         let author = Author {

@@ -1,6 +1,5 @@
 //! Requests of a session that queue owners answer.
 
-use super::failover::held_by;
 use super::{
     ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, OWN_REQUEST, RETRY_PAUSE, Take, Then,
 };
@@ -304,6 +303,7 @@ impl Client {
             | Ask::Reattach { .. }
             | Ask::Cancel { .. }
             | Ask::Terms { .. }
+            | Ask::Ages { .. }
             | Ask::Operate(_)
             | Ask::Fence => return None,
         }
@@ -389,15 +389,19 @@ impl Client {
             && terms != Terms::default()
             && self.knows_rules()
         {
-            let question = Question {
-                session: self.id,
-                id: OWN_REQUEST,
-                queue: asked.queue.id,
-                ask: Ask::Terms { consumer, terms },
-            };
-            // If this is lost, so is the question behind it, and both are sent again.
-            let _ = self.node.send_to_lane(address, ToOwner::Ask(question));
+            self.tell(address, asked.queue.id, Ask::Terms { consumer, terms });
         }
+    }
+
+    /// Sends an addition to a question. If it is lost, so is the link, and both are sent again.
+    pub(super) fn tell(&self, address: Address, queue: QueueId, ask: Ask) {
+        let question = Question {
+            session: self.id,
+            id: OWN_REQUEST,
+            queue,
+            ask,
+        };
+        let _ = self.node.send_to_lane(address, ToOwner::Ask(question));
     }
 
     /// The owner cannot be reached, or is another one by now: tries again after a pause, until the deadline.
@@ -459,7 +463,7 @@ impl Client {
             if let Ask::Reattach { .. } = asked.ask
                 && !gone
             {
-                let held = held_by(session, |c| c == consumer);
+                let held = self.held_by(session, |c| c == consumer);
                 return self.reattach(consumer, held);
             }
             if gone {
@@ -498,6 +502,7 @@ impl Client {
             | Ask::Purge
             | Ask::Delete { .. }
             | Ask::Terms { .. }
+            | Ask::Ages { .. }
             | Ask::Operate(_)
             | Ask::Fence => {
                 if let Ask::Consume { consumer, .. } = asked.ask {

@@ -4,7 +4,7 @@
 //! leader, an operator and the session's own deadlines wait for the rest of it.
 
 use crate::directory::leaders::Reattaching;
-use crate::inquiry::Detail;
+use crate::node::inquiry::Detail;
 use crate::sessions::registry::Live;
 use crate::sessions::replies::DirectReply;
 use crate::wire::ToSession;

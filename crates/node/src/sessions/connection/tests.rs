@@ -11,13 +11,13 @@ use warren_protocol::{ConnectionClose, QueuePurge};
 const SOON: Duration = Duration::from_secs(3);
 
 /// Waits until a client that does not read is sent no more.
-async fn stuck(node: &Node) {
+async fn stuck(node: &Arc<Node>) {
     let (mut last, mut looks) = ((0, 0), 0);
     while looks < 3 {
         let described = node.registry().describe(0, 9, Detail::default(), SOON);
         let described = described.await;
         let live = described[0].live.as_ref().expect("an answer");
-        let queues = node.own_queue_counts().await;
+        let queues = node.operators().own_queue_counts().await;
         let held = queues.values().map(|(counts, _)| counts.unacked).sum();
         let now = (live.pending, held);
         looks = if now == last && live.pending > WRITE_HIGH as u64 {

@@ -28,7 +28,7 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Parcel<T> {
     /// Comes back with the fate.
     pub(crate) tag: T,
-    /// One whole record, which the queues store as it is.
+    /// One whole record.
     pub(crate) record: Bytes,
     pub(crate) to: QueueRef,
 }
@@ -149,8 +149,7 @@ impl<T> Task<T> {
             let hop = publisher.hop(&owners, to.id, to.place);
             self.last_sequence += 1;
             let (series, sequence) = (0, self.last_sequence);
-            let write = |block: &mut Vec<u8>| block.extend_from_slice(&record);
-            publisher.enqueue_with(&[hop], Some(Tag { series, sequence }), write);
+            publisher.enqueue_record(&record, hop, Tag { series, sequence });
             self.under_way.insert(sequence, tag);
         }
     }

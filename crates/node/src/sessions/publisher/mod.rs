@@ -34,9 +34,9 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::vec::Drain;
-use warren_model::head::Flags;
+use warren_model::head::{Flags, Head};
 use warren_model::message::append_head;
-use warren_model::{SessionId, ShardId};
+use warren_model::{Level, SessionId, ShardId};
 use warren_protocol::delivery_mode;
 use warren_routing::Route;
 
@@ -172,6 +172,7 @@ impl Publisher {
     #[inline]
     fn enqueue(&mut self, draft: &Draft<'_>, flags: Flags, hops: &[Hop], tag: Option<Tag>) -> u32 {
         let persistent = delivery_mode(draft.properties) == Some(2);
+        let long_head = self.if_long(Head::of_properties(draft.properties, flags));
         self.enqueue_with(hops, tag, |block| {
             let start = block.len();
             append_head(
@@ -183,8 +184,23 @@ impl Publisher {
                 persistent,
             );
             flags.set_in(&mut block[start..]);
+            if let Some(head) = long_head {
+                head.write(block, start);
+            }
             block.extend_from_slice(draft.body);
         })
+    }
+
+    /// The same for a whole record.
+    fn enqueue_record(&mut self, record: &[u8], hop: Hop, tag: Tag) {
+        let long_head = self.if_long(Head::of(record));
+        self.enqueue_with(&[hop], Some(tag), |block| {
+            let start = block.len();
+            block.extend_from_slice(record);
+            if let Some(head) = long_head {
+                head.write(block, start);
+            }
+        });
     }
 
     /// The same for the record that `write` appends, once for each owner.
@@ -227,6 +243,12 @@ impl Publisher {
             }
         }
         hops.len() as u32
+    }
+
+    #[inline]
+    fn if_long(&self, head: Head) -> Option<Head> {
+        (head.is_long() && self.node.metadata().table().level() >= Level::LONG_HEADS)
+            .then_some(head)
     }
 
     /// The index of a target's next batch.

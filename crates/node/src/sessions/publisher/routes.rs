@@ -29,6 +29,8 @@ pub(super) struct Hop {
     pub(super) queue: QueueId,
     /// Index of the session's outgoing batch for the queue's owner; `None` while no owner is up.
     pub(super) outgoing: Option<u16>,
+    /// It lies behind an exchange that delays.
+    pub(super) is_delayed: bool,
 }
 
 #[derive(Debug)]
@@ -166,6 +168,7 @@ mod tests {
         let hop = |n| Hop {
             queue: QueueId(n),
             outgoing: Some(0),
+            is_delayed: false,
         };
         for n in 0..1000u64 {
             let key = n.to_le_bytes();

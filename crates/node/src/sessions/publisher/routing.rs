@@ -66,7 +66,7 @@ impl Publisher {
             .map_err(|_| Refusal::new(SYNTAX_ERROR, "malformed properties"))?;
         let copies = copies::of(properties.headers.unwrap_or_default())?;
         let hops = self.way(author, draft, &copies)?;
-        let flags = self.flags(author.vhost, draft, &properties)?;
+        let flags = self.flags(&hops, &properties)?;
         let keeps_bcc = flags.has(Flags::BLIND_COPIES);
         let rewritten = (!keeps_bcc).then(|| without_bcc(&properties)).flatten();
         let properties = rewritten.as_deref().unwrap_or(draft.properties);
@@ -85,19 +85,11 @@ impl Publisher {
     }
 
     /// The flags of a message's record. Nodes of older releases would pass over them.
-    fn flags(
-        &self,
-        vhost: &str,
-        draft: &Draft<'_>,
-        properties: &Properties<'_>,
-    ) -> Result<Flags, Refusal> {
+    fn flags(&self, hops: &[Hop], properties: &Properties<'_>) -> Result<Flags, Refusal> {
         let headers = properties.headers.unwrap_or_default();
-        if Flags::of_publish(headers, true) == Flags::default() {
-            return Ok(Flags::default());
-        }
-        let table = self.node.metadata().table().read();
-        let flags = Flags::of_publish(headers, table.delays(vhost, draft.exchange));
-        match (table.level() >= Level::QUEUE_RULES, flags.delay_header()) {
+        let flags = Flags::of_publish(headers, hops.iter().any(|hop| hop.is_delayed));
+        let level = self.node.metadata().table().level();
+        match (level >= Level::QUEUE_RULES, flags.delay_header()) {
             (true, _) => Ok(flags),
             (false, None) => Ok(Flags::default()),
             (false, Some(header)) => Err(Refusal::precondition_failed(format!(
@@ -116,12 +108,29 @@ impl Publisher {
         ByHeaders { copies, flags }: ByHeaders<'_>,
         tag: Option<Tag>,
     ) -> u32 {
-        let queues = self.enqueue(draft, flags, hops, tag);
+        let queues = if flags.has(Flags::EXCHANGE_DELAY) {
+            self.enqueue_delayed(draft, flags, hops, tag)
+        } else {
+            self.enqueue(draft, flags, hops, tag)
+        };
         // No queue has an address for its name.
         if queues > 0 && copies.is_empty() {
             return queues;
         }
         queues + self.reply(vhost, draft, copies, tag)
+    }
+
+    /// The header `x-delay` counts only for queues behind an exchange that delays.
+    fn enqueue_delayed(
+        &mut self,
+        draft: &Draft<'_>,
+        flags: Flags,
+        hops: &[Hop],
+        tag: Option<Tag>,
+    ) -> u32 {
+        let (later, now): (Hops, Hops) = hops.iter().copied().partition(|hop| hop.is_delayed);
+        self.enqueue(draft, flags.without(Flags::EXCHANGE_DELAY), &now, tag)
+            + self.enqueue(draft, flags, &later, tag)
     }
 
     fn reply(&mut self, vhost: &str, draft: &Draft<'_>, copies: &[u8], tag: Option<Tag>) -> u32 {
@@ -169,7 +178,7 @@ impl Publisher {
             return self.find_route(author, draft, sought);
         };
         let hops = known.hops.into();
-        self.node.denials().count(known.denied);
+        self.node.access.denials.count(known.denied);
         self.passing.count(known.number, known.hops.len());
         self.passing
             .intake
@@ -218,7 +227,10 @@ impl Publisher {
             if checks && self.is_denied(author, &table, queue.id, &exchange) {
                 denied += 1;
             } else {
-                hops.push(self.hop(&owners, queue.id, queue.place));
+                hops.push(Hop {
+                    is_delayed: self.route.is_delayed(queue.id),
+                    ..self.hop(&owners, queue.id, queue.place)
+                });
             }
         }
         if self.route.cacheable {
@@ -229,7 +241,7 @@ impl Publisher {
             };
             self.cache.remember(table.index(), sought, known);
         }
-        node.denials().count(denied);
+        node.access.denials.count(denied);
         self.passing.count(number, hops.len());
         self.passing.intake.count(draft.body.len(), hops.len());
         Ok(hops)
@@ -244,7 +256,11 @@ impl Publisher {
             }
         };
         let outgoing = target.map(|target| self.outgoing(target) as u16);
-        Hop { queue, outgoing }
+        Hop {
+            queue,
+            outgoing,
+            is_delayed: false,
+        }
     }
 
     /// Whether the author may not write to a queue that a message was routed to.
@@ -263,7 +279,10 @@ impl Publisher {
             .permissions
             .allow(table, user, vhost, Access::Write, name);
         if !is_allowed {
-            self.node.denials().tell(author.who, vhost, exchange, name);
+            self.node
+                .access
+                .denials
+                .tell(author.who, vhost, exchange, name);
         }
         !is_allowed
     }

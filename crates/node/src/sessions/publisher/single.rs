@@ -49,7 +49,7 @@ pub async fn publish(
     patience: Duration,
 ) -> Result<bool, PublishError> {
     let until = Instant::now() + patience;
-    if node.alarm() {
+    if node.alarms().alarm() {
         return Err(PublishError::Blocked);
     }
     while !node.metadata().may_route() {

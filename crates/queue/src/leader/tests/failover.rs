@@ -5,7 +5,7 @@ use crate::calls::{Answer, Ask};
 use crate::entry::{Op, Reader};
 use crate::leader::{Leader, Purpose};
 use crate::testing::plain;
-use warren_model::{Rules, Settlement};
+use warren_model::{Level, Rules, Settlement};
 
 fn with_messages(count: u64) -> Rig {
     let mut rig = Rig::replicated(Rules::default());
@@ -195,7 +195,7 @@ fn an_auto_delete_queue_goes_if_its_consumer_went_with_the_leader() {
 #[test]
 fn before_level_3_nothing_is_written_that_older_nodes_cannot_read() {
     let mut rig = Rig::replicated(Rules::default());
-    (rig.now.has_rules, rig.now.table_is_current) = (false, false);
+    (rig.now.level, rig.now.table_is_current) = (Level(2), false);
     rig.publish([plain(1).living(1), plain(2)]);
     rig.pass(10);
     for settlement in [

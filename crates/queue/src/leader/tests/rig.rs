@@ -14,8 +14,8 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use warren_model::{
-    ConsumerId, Incarnation, NodeId, QueueId, Rules, SessionId, Settlement, ShardId, Subscription,
-    Terms,
+    ConsumerId, Incarnation, Level, NodeId, QueueId, Rules, SessionId, Settlement, ShardId,
+    Subscription, Terms,
 };
 
 pub(super) const QUEUE: QueueId = QueueId(7);
@@ -102,11 +102,13 @@ pub(super) fn prefetch(prefetch: u32) -> Subscription {
 
 impl Rig {
     pub(super) fn in_memory(rules: Rules) -> Self {
+        #[cfg(feature = "planted-bugs")]
+        super::planted::plant();
         let mut rig = Self::default();
         rig.around.rules = rules;
         rig.now = Now {
             wall_ms: 1_000_000,
-            has_rules: true,
+            level: Level::NEWEST,
             table_is_current: true,
             ..rig.now
         };
@@ -300,7 +302,14 @@ impl Rig {
     /// Publishes one batch. Returns its refused items, if it has an outcome.
     pub(super) fn publish(&mut self, drafts: impl IntoIterator<Item = Draft>) -> Option<Vec<u32>> {
         let (mut block, mut items) = (Vec::new(), Vec::new());
-        for record in drafts.into_iter().map(|draft| draft.record()) {
+        for draft in drafts {
+            // A queue that was upgraded has both forms.
+            let is_long = self.now.level >= Level::LONG_HEADS && draft.number % 2 == 0;
+            let record = if is_long {
+                draft.long_record()
+            } else {
+                draft.record()
+            };
             items.push(Item {
                 queue: QUEUE,
                 offset: block.len() as u32,

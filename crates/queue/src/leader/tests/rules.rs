@@ -6,7 +6,7 @@ use crate::calls::{Answer, Ask, Operation, Shelf, ToSession};
 use crate::mark::Reason;
 use crate::testing::{Draft, headers_of, plain};
 use warren_model::rules::{DeadLetters, Overflow, Retry};
-use warren_model::{Rules, Settlement};
+use warren_model::{Level, Rules, Settlement};
 
 fn with_exchange() -> Rules {
     Rules {
@@ -383,10 +383,10 @@ fn a_replicated_queue_that_nobody_reads_takes_no_memory_for_its_messages() {
 #[test]
 fn a_quorum_queue_keeps_its_order_when_the_upgrade_gives_it_priorities() {
     let mut rig = Rig::replicated(Rules::default());
-    rig.now.has_rules = false;
+    rig.now.level = Level(2);
     rig.publish([plain(1), plain(2)]);
     let first = rig.get().unwrap();
-    rig.now.has_rules = true;
+    rig.now.level = Level::NEWEST;
     rig.set_rules(quorum());
     rig.publish([plain(3)]);
     rig.settle(&first, Settlement::Requeue);

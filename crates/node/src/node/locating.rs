@@ -1,0 +1,65 @@
+//! The address that a message for a queue or a shard goes to now.
+
+use super::Node;
+use crate::directory::owners::{Address, Owners, lane_of, lane_of_shard};
+use crate::directory::ownership::Ownership;
+use std::sync::Arc;
+use warren_consensus::ShardStatus;
+use warren_model::command::Place;
+use warren_model::{NodeId, QueueRef, ShardId};
+use warren_routing::Table;
+
+impl Node {
+    /// Owners that belong to `table`.
+    pub(crate) fn owners(&self, table: &Table) -> Arc<Owners> {
+        match self.owners.get() {
+            Some(owners) => owners.get(table),
+            None => Arc::new(Owners::of(table)),
+        }
+    }
+
+    pub(crate) fn current_owners(&self) -> Arc<Owners> {
+        self.owners(&self.metadata().table().read())
+    }
+
+    /// Who serves a queue now, as far as is known here.
+    pub(crate) fn owner_of(&self, queue: QueueRef) -> Option<Address> {
+        match queue.place {
+            Place::Shard(shard) => self.address_of_shard(shard),
+            Place::Node(node, incarnation) => Some(Address {
+                node: self.current_owners().of_incarnation(node, incarnation)?,
+                lane: lane_of(queue.id),
+            }),
+        }
+    }
+
+    /// The lane that leads a shard.
+    pub(crate) fn address_of_shard(&self, shard: ShardId) -> Option<Address> {
+        Some(Address {
+            node: self.leaders.get(shard)?.node,
+            lane: lane_of_shard(shard),
+        })
+    }
+
+    /// Who owns what by `table`, which the caller has locked for reading.
+    pub fn ownership(&self, table: &Table) -> Ownership {
+        let owners = self.owners(table);
+        let leaders = (0..owners.shards())
+            .map(|shard| self.leaders().get(ShardId(shard)).map(|l| l.node))
+            .collect();
+        Ownership { owners, leaders }
+    }
+
+    /// The node that serves a place now.
+    pub(crate) fn serving(&self, owners: &Owners, place: Place) -> Option<NodeId> {
+        match place {
+            Place::Shard(shard) => self.leaders().get(shard).map(|leader| leader.node),
+            Place::Node(node, incarnation) => owners.of_incarnation(node, incarnation),
+        }
+    }
+
+    /// The group of a shard as this node sees it; none if it has no replica.
+    pub fn shard_status(&self, shard: ShardId) -> Option<ShardStatus> {
+        self.shards().status(shard)
+    }
+}
