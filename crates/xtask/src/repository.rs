@@ -29,13 +29,18 @@ const SIMULATOR: [&str; 4] = [
     "warren-simulations/planted-bugs",
 ];
 
-/// Cargo's arguments that choose what tests are compiled from: always all of it, in the profile for development. Cargo chooses the features of dependencies for all
-/// packages that one call names, and with another choice it would compile half of them anew. Bugs can be planted everywhere, which none is unless a test asks for it.
-const TESTED: [&str; 3] = [
-    "--workspace",
-    "--features",
-    "warren/planted-bugs,warren-simulations/planted-bugs",
-];
+/// Bugs can be planted in all that tests are compiled from, which none is unless a test asks for it.
+const PLANTED: &str = "warren/planted-bugs,warren-simulations/planted-bugs";
+
+/// Cargo's arguments that choose what tests are compiled from: all but the pure crates, which have
+/// a step of their own. With another choice cargo would give dependencies other features, and
+/// compile half of them anew.
+fn tested() -> impl Iterator<Item = &'static str> {
+    let others = crate::checks::pure_packages("--exclude");
+    ["--workspace", "--features", PLANTED]
+        .into_iter()
+        .chain(others)
+}
 
 /// The checkout that the current folder, or else this program, is in.
 #[derive(Debug, Clone)]
@@ -132,7 +137,7 @@ impl Repository {
     /// Runs the tests of these targets.
     pub fn test(&self, targets: &[&str]) -> Result<()> {
         let mut cargo = self.cargo(&["test", "--no-fail-fast"]);
-        run::visibly(cargo.args(TESTED).args(targets))
+        run::visibly(cargo.args(tested()).args(targets))
     }
 
     /// Runs the tests of the simulator's binary on the optimised one.
@@ -140,7 +145,7 @@ impl Repository {
         let mut cargo = self.cargo(&["test", "--test", "seeds"]);
         run::visibly(
             cargo
-                .args(TESTED)
+                .args(tested())
                 .env("WARREN_SIMULATOR", self.build_simulator()?),
         )
     }
@@ -155,7 +160,7 @@ impl Repository {
     /// Builds a program that only tests use, from what they have compiled.
     pub fn build_tested(&self, program: &str) -> Result<PathBuf> {
         let mut cargo = self.cargo(&["build"]);
-        cargo.args(TESTED).args(["--bin", program]);
+        cargo.args(tested()).args(["--bin", program]);
         // One test, a small one: cargo counts what tests want of dependencies only where it builds any.
         cargo.args(["--test", "simulated"]);
         run::visibly(&mut cargo)?;

@@ -20,16 +20,19 @@ enum Rule {
     Rejection,
     DeliveryLimit,
     DropHead,
+    /// Dead letters wait for a target that refuses them, so a leader is likely to die with some.
+    FullTarget,
     RejectPublish,
     Delay,
     SingleActive,
 }
 
-const RULES: [Rule; 7] = [
+const RULES: [Rule; 8] = [
     Rule::Ttl,
     Rule::Rejection,
     Rule::DeliveryLimit,
     Rule::DropHead,
+    Rule::FullTarget,
     Rule::RejectPublish,
     Rule::Delay,
     Rule::SingleActive,
@@ -89,7 +92,7 @@ impl Trial {
             Rule::DeliveryLimit => arguments
                 .put("x-queue-type", "quorum")
                 .put("x-delivery-limit", 1),
-            Rule::DropHead => arguments.put("x-max-length", 0),
+            Rule::DropHead | Rule::FullTarget => arguments.put("x-max-length", 0),
             Rule::RejectPublish => arguments
                 .put("x-max-length", 1)
                 .put("x-overflow", "reject-publish"),
@@ -104,7 +107,13 @@ impl Trial {
         let node = worker.any_node();
         let (mut client, oracle) = (worker.connect_to(node).await?, worker.oracle.clone());
         if self.last != self.queue {
-            client.declare_queue(&self.last, true, false).await?;
+            let mut arguments = OwnedTable::new();
+            if self.rule == Rule::FullTarget {
+                arguments
+                    .put("x-max-length", 5)
+                    .put("x-overflow", "reject-publish");
+            }
+            client.declare_with(&self.last, &arguments).await?;
         }
         client.declare_with(&self.queue, &self.arguments()).await?;
         if self.rule == Rule::SingleActive {

@@ -73,13 +73,8 @@ fn apply(keys: &mut BTreeMap<Bytes, Bytes>, write: &Write) -> u64 {
         }
         Write::Delete(key) => keys.remove(key).map_or(0, |old| size(key, &old)),
         Write::DeleteRange(from, until) => {
-            let mut removed = keys.split_off(from);
-            if from < until {
-                keys.append(&mut removed.split_off(until));
-            } else {
-                keys.append(&mut removed);
-            }
-            sizes(&removed)
+            let removed = keys.extract_if(from.clone()..until.max(from).clone(), |_, _| true);
+            removed.map(|(key, old)| size(&key, &old)).sum()
         }
         Write::DeleteAll => sizes(&std::mem::take(keys)),
     }

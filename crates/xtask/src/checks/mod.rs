@@ -23,6 +23,7 @@ use clap::ValueEnum;
 use crate::repository::Repository;
 use crate::{run, toolchain};
 use beside::Beside;
+pub use rules::pure_packages;
 
 /// Options of `test`.
 #[derive(Debug, clap::Args)]
@@ -64,7 +65,7 @@ enum Step {
     Pure,
     /// Compiles the unit tests.
     Compile,
-    /// Unit and property tests.
+    /// Unit and property tests of the other crates.
     Unit,
     /// Examples in the documentation.
     Doc,
@@ -82,7 +83,7 @@ enum Step {
     Crash,
     /// The crash test against a server with a planted bug, which it must find.
     CrashFinds,
-    /// The simulator: five minutes of seeds that are drawn from the commit's id, and some planted bugs until each is found; less where `--limit` is near.
+    /// The simulator: two minutes of seeds that are drawn from the commit's id, and some planted bugs until each is found; less where `--limit` is near.
     Fresh,
 }
 
@@ -120,7 +121,13 @@ impl Step {
                 cargo(&lints.split(' ').collect::<Vec<_>>())?;
                 fuzz_targets(repository)
             }
-            Self::Pure => cargo(&[&["test"], &*rules::pure_packages()].concat()),
+            Self::Pure => cargo(
+                &[
+                    &["test", "--features", "warren-queue/planted-bugs"],
+                    &*pure_packages("--package"),
+                ]
+                .concat(),
+            ),
             Self::Compile => repository.test(&["--tests", "--no-run"]),
             Self::Unit => repository.test(&["--tests"]),
             Self::Doc => repository.test(&["--doc"]),

@@ -90,9 +90,9 @@ const PURE_DEPENDENCIES: &[&str] = &[
 /// The configuration that forbids the rest.
 const PURE_CLIPPY: &str = "crates/xtask/pure-crates.clippy.toml";
 
-/// Cargo's arguments that choose the pure crates.
-pub fn pure_packages() -> Vec<&'static str> {
-    PURE.iter().flat_map(|name| ["--package", name]).collect()
+/// Cargo's arguments that name each pure crate behind this flag.
+pub fn pure_packages(flag: &'static str) -> Vec<&'static str> {
+    PURE.iter().flat_map(|name| [flag, name]).collect()
 }
 
 /// Checks the workspace's manifests.

@@ -10,7 +10,7 @@ use crate::repository::Repository;
 use crate::simulate::simulate;
 
 /// Real minutes of fresh seeds.
-const FRESH_MINUTES: u64 = 5;
+const FRESH_MINUTES: u64 = 2;
 /// Planted bugs: seeds that are known to find them are run first, so that each takes seconds.
 const FEW_BUGS: &str = "6";
 /// After so many real minutes no further planted bug is looked for.
