@@ -382,6 +382,14 @@ def test_a24_user_id_is_the_login(nodes, names):
         nodes.api().delete("users", user)
 
 
+@pytest.mark.parametrize("header", ["CC", "BCC"])
+def test_a_copy_that_is_no_text_is_passed_over(nodes, header):
+    ch = nodes.channel(1, confirm=True)
+    ch.queue_declare("copy")
+    assert ch.routed("", "nobody", b"m", headers={header: [7, "copy"]})
+    assert ch.bodies("copy") == [b"m"]
+
+
 def test_a24_cc_and_bcc(nodes):
     """CC and BCC arrays are further routing keys, one copy a queue; BCC is removed before delivery."""
     ch = nodes.channel(1, confirm=True)

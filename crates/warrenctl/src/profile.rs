@@ -204,7 +204,7 @@ mod tests {
     fn a_password_may_have_a_file_of_its_own() {
         let folder = tempfile::tempdir().unwrap();
         let secret = folder.path().join("secret");
-        std::fs::write(&secret, "s3cret\n").unwrap();
+        std::fs::write(&secret, "\u{feff}s3cret\n").unwrap();
         std::fs::set_permissions(&secret, std::fs::Permissions::from_mode(0o600)).unwrap();
         let given = connection(
             folder.path(),

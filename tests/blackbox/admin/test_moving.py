@@ -106,6 +106,15 @@ def test_an_export_is_in_after_one_import_and_after_two(rabbit, warren, how, tmp
         warren[1].connect("alice", "alice-secret", "shop")
 
 
+def test_no_field_is_null_where_rabbitmq_has_a_number(rabbit, warren, eventually):
+    api = Api(warren[1].http)
+    api.post("definitions", body=rabbit.api.get("definitions"))
+    for path, measured in [("nodes", "mem_used"), ("queues", "memory")]:
+        eventually(lambda: any(measured in row for row in rabbit.api.get(path)), f"RabbitMQ has measured its {path}", 60)
+        numbers = {field for row in rabbit.api.get(path) for field, value in row.items() if type(value) in (int, float)}
+        assert not numbers & {field for row in api.get(path) for field, value in row.items() if value is None}, path
+
+
 def test_bindings_have_the_same_names_whatever_their_arguments_are(rabbit, warren):
     numbers = [V("l", sign * number) for sign in (1, -1) for number in (1, 2**27 - 1, 2**27, 2**27 + 1, 2**40 + 5, 2**63 - 1)]
     texts = ["abcdefghijklmnopqrstuvwxyü"[:length] for length in range(27)]

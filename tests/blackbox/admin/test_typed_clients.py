@@ -40,3 +40,27 @@ def test_answers_have_what_typed_clients_decode(cluster):
                     assert type(functools.reduce(dict.get, field.split("."), row)) is kind, (path, field, row)
     message = {"routing_key": "typed", "payload": "x", "payload_encoding": "string", "properties": {}}
     assert cluster[1].ask("POST", "exchanges/%2F//publish", message).json == {"routed": True}, "the default exchange has an empty name"
+
+
+def test_a_queue_counts_bodies_and_each_way_out(cluster, eventually):
+    channel = cluster[1].connect().channel()
+    channel.queue_declare("weighed", durable=True)
+    try:
+        channel.basic_get("weighed")
+        channel.basic_publish("", "weighed", b"")
+        next(channel.consume("weighed", auto_ack=True))
+        channel.cancel()
+        for size in (1, 10, 100, 1000):
+            channel.basic_publish("", "weighed", bytes(size))
+        channel.basic_get("weighed", auto_ack=True)
+        channel.basic_get("weighed")
+        channel.basic_qos(prefetch_count=1)
+        channel.basic_consume("weighed", lambda *_: None)
+        eventually(lambda: cluster[2].get("queues/%2F/weighed").json.get("idle_since"), "the queue is idle")
+        queue = cluster[2].get("queues/%2F/weighed").json
+        assert [queue[f"message_bytes{part}"] for part in ("", "_ready", "_unacknowledged", "_persistent")] == [1110, 1000, 110, 1110]
+        assert [queue["message_stats"][way] for way in ("get_empty", "get_no_ack", "get", "deliver", "deliver_no_ack")] == [1] * 5
+        assert all("rate" in queue[f"messages{part}_details"] for part in ("", "_ready", "_unacknowledged"))
+        assert queue["memory"] > 0 and queue["consumer_utilisation"] == 0
+    finally:
+        channel.queue_delete("weighed")

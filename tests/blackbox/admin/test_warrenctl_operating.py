@@ -256,6 +256,9 @@ def test_a_node_joins_with_the_configuration_that_is_written_for_it(new_cluster,
         assert same.returncode == DATA and "'node2'" in same.stderr
         printed = own.run("cluster", "join", "node3", "--address", "127.0.0.1:9")
         assert 'name = "node3"' in printed.stdout and "node2" in printed.stdout
+        shutil.copy(own.certificates.path("clients.pem"), tmp_path / "ca.pem")
+        foreign = own.run("cluster", "join", "node3", "--address", "127.0.0.1:9", "--certificates", str(tmp_path))
+        assert "ANOTHER CA" in foreign.stderr and "ANOTHER CA" not in written.stderr
         for wrong in (("cluster", "join", "node3"), ("cluster", "join", "node3", "--address", "nowhere")):
             assert own.run(*wrong, check=False).returncode == USAGE
     finally:
