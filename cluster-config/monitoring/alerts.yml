@@ -72,8 +72,9 @@ groups:
           summary: "Too little disk space is free on {{ $labels.instance }}: publishers are blocked on all nodes"
           description: "Make room, or consume what lies in the queues. limits.disk_free_bytes_min says how much must be free."
 
+      # A trend counts once there is half an hour of it: a new node fills its disk fastest at first.
       - alert: WarrenDiskSoonFull
-        expr: rabbitmq_disk_space_available_bytes < 5 * rabbitmq_disk_space_available_limit_bytes or predict_linear(rabbitmq_disk_space_available_bytes[1h], 6 * 3600) < 0
+        expr: rabbitmq_disk_space_available_bytes < 5 * rabbitmq_disk_space_available_limit_bytes or (predict_linear(rabbitmq_disk_space_available_bytes[1h], 6 * 3600) < 0 and rabbitmq_disk_space_available_bytes offset 30m)
         for: 10m
         labels: {severity: warning}
         annotations:
