@@ -9,7 +9,7 @@ use warren_protocol::{FrameKind, Method, RawFrame, ShortStr, parse_content_heade
 
 use crate::{Answer, Closed, Delivery, End, Event, Input};
 
-/// What is remembered between the frames of a connection.
+/// The state kept between the frames of a connection.
 #[derive(Debug, Default)]
 pub struct Assembler {
     /// An event whose body is not complete yet.

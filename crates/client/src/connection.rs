@@ -20,7 +20,7 @@ pub const TICK: Duration = Duration::from_millis(100);
 pub struct Connection {
     /// The socket; blocking, with timeouts of [`TICK`].
     pub socket: TcpStream,
-    /// What has been read.
+    /// The bytes read so far.
     pub input: Input,
     /// The negotiated frame size.
     pub frame_max: u32,

@@ -11,7 +11,7 @@ pub enum Error {
     /// The socket failed, or is at its end.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// What was waited for did not come within this time.
+    /// The awaited answer did not come within this time.
     #[error("no {0} within {1:?}")]
     TimedOut(&'static str, Duration),
     /// The broker closed, or broke the protocol.
@@ -22,7 +22,7 @@ pub enum Error {
     Unexpected(Box<crate::Event>, &'static str),
 }
 
-/// What the broker has sent ends the channel, or the connection.
+/// The broker's input ends the channel, or the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum End {
     /// It closed, as the protocol provides.
@@ -49,7 +49,7 @@ impl From<FrameError> for End {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the broker closed the {scope}: {code} {text}")]
 pub struct Closed {
-    /// What is closed.
+    /// The scope that is closed.
     pub scope: Scope,
     /// The reply code.
     pub code: u16,
@@ -73,7 +73,7 @@ impl Closed {
     }
 }
 
-/// What a close ends.
+/// The reach of a close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// The connection.

@@ -1,4 +1,4 @@
-//! What a broker says, as values that outlive the receive buffer.
+//! A broker's methods and messages, as values that outlive the receive buffer.
 
 /// A method from the broker, with its content if it has one.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ pub struct Login<'a> {
     pub password: &'a [u8],
     /// The virtual host.
     pub vhost: ShortStr<'a>,
-    /// What the broker shows of the client, such as `connection_name`.
+    /// Client properties that the broker shows, such as `connection_name`.
     pub properties: &'a [(&'a str, &'a str)],
     /// The extensions that the client understands.
     pub capabilities: &'a [&'a str],
@@ -81,7 +81,8 @@ impl<'a> Handshake<'a> {
         }
     }
 
-    /// What to write next, and the answer to wait for then, if any; none once the channel is open.
+    /// The bytes to write next, and the answer to wait for then, if any; none once the channel is
+    /// open.
     pub fn step(&mut self) -> Option<(Vec<u8>, Option<&'static str>)> {
         let virtual_host = self.login.vhost;
         let open = ConnectionOpen { virtual_host };

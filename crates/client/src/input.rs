@@ -15,7 +15,7 @@ pub struct Input {
 }
 
 impl Input {
-    /// What has been read and not consumed.
+    /// The bytes read and not consumed.
     #[inline]
     pub fn unread(&self) -> &[u8] {
         &self.bytes[self.start..self.end]

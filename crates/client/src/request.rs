@@ -1,4 +1,5 @@
-//! What clients commonly send. Flags that are not named are off; names are cut at 255 bytes.
+//! Requests that clients commonly send. Flags that are not named are off; names are cut at 255
+//! bytes.
 
 use warren_protocol::{
     BasicAck, BasicConsume, BasicPublish, BasicQos, CLASS_BASIC, CLASS_CONNECTION, ConfirmSelect,

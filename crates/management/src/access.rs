@@ -1,9 +1,9 @@
-//! Who asks: basic authentication or a token, and what RabbitMQ's tags say of a user.
+//! The caller's identity: basic authentication or a token, and what RabbitMQ's tags say of a user.
 //!
 //! administrator: sees and does everything. monitoring: sees how the whole cluster does, and what
 //! is in the virtual hosts that it has permissions in. management, policymaker: see what is in
-//! those; the latter make policies there. Others: nothing. What that means for each route stands in
-//! [`crate::rights`].
+//! those; the latter make policies there. Others: nothing. The resulting rights for each route
+//! stand in [`crate::rights`].
 
 use crate::error::{Error, NotAuthorised};
 use crate::page::session;
@@ -29,7 +29,7 @@ const LOGIN_DEADLINE: Duration = Duration::from_secs(30);
 /// Tags that let a user use the API.
 const LET_IN: [&str; 4] = ["administrator", "monitoring", "policymaker", "management"];
 
-/// What a session on behalf of who asks logs in with.
+/// The credentials of a session opened on the caller's behalf.
 #[derive(Clone)]
 pub(crate) struct Login {
     pub(crate) user: Vec<u8>,
@@ -178,11 +178,11 @@ fn reads(request: &Request) -> bool {
 }
 
 tokio::task_local! {
-    /// Who asks in the request that is being answered.
+    /// The caller of the request that is being answered.
     static WHO: Who;
 }
 
-/// Who asks in the request that is being answered, for the audit log.
+/// The caller of the request that is being answered, for the audit log.
 pub(crate) fn who() -> Who {
     WHO.try_with(Clone::clone).unwrap_or_default()
 }
@@ -205,9 +205,9 @@ async fn shown(node: &Arc<Node>, headers: &HeaderMap) -> Result<(Vec<u8>, Vec<u8
     }
 }
 
-/// What the request logs in with.
+/// The request's credentials.
 fn login(request: &Request, user: Vec<u8>, password: Vec<u8>) -> Login {
-    // Whoever cannot be told apart from a remote client is taken for one.
+    // A client that cannot be told apart from a remote one is taken for one.
     let peer = request
         .extensions()
         .get::<ConnectInfo<SocketAddr>>()
@@ -220,7 +220,7 @@ fn login(request: &Request, user: Vec<u8>, password: Vec<u8>) -> Login {
     }
 }
 
-/// What the node says of the login; an error if it has no time for it.
+/// The node's verdict on the login; an error if it has no time for it.
 async fn verdict(node: &Arc<Node>, login: &Login) -> Result<Result<(), String>, Error> {
     let mut verdict = pin!(node.access().authenticate(
         &login.user,

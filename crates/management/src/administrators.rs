@@ -1,8 +1,8 @@
 //! The last administrator: whoever takes it away locks everybody out, and so has to force it.
 //!
-//! Flow: each route that changes users asks [`check`] before it proposes anything. The node's own table answers, so
-//! that two administrators who delete each other at the same moment are not held back: then, too,
-//! `warren recover-admin` is the way back.
+//! Flow: each route that changes users asks [`check`] before it proposes anything. The node's own
+//! table answers, so that two administrators who delete each other at the same moment are not
+//! stopped: then, too, `warren recover-admin` is the way back.
 
 use crate::error::Error;
 use crate::extract::Parameters;
@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use warren_model::command::User;
 use warren_node::Node;
 
-/// Whether a user can log in to the API and do everything there. It takes a password: a certificate opens AMQP
-/// alone, where no user can be changed.
+/// Whether a user can log in to the API and do everything there. It takes a password: a certificate
+/// opens AMQP alone, where no user can be changed.
 pub(crate) fn is_administrator(user: &User) -> bool {
     !user.password_hash.is_empty() && has_tag(user)
 }
@@ -21,8 +21,9 @@ pub(crate) fn has_tag(user: &User) -> bool {
     user.tags.iter().any(|tag| tag == "administrator")
 }
 
-/// Refuses a change that takes the last administrators away, unless the request forces it. `after`: the users that
-/// change, and whether each will be an administrator who can log in; of one that comes twice the last word counts.
+/// Refuses a change that takes the last administrators away, unless the request forces it. `after`:
+/// the users that change, and whether each will be an administrator who can log in; of one that
+/// comes twice the last word counts.
 pub(crate) fn check<'a>(
     node: &Node,
     parameters: &Parameters,
@@ -49,7 +50,7 @@ pub(crate) fn check<'a>(
     )))
 }
 
-/// What whoever cannot log in is told: the way back, if nobody could do everything.
+/// The message for a failed login: the way back, if nobody could do everything.
 pub(crate) fn login_failed(node: &Node) -> &'static str {
     if node.metadata().table().read().users().any(is_administrator) {
         "Login failed"

@@ -47,7 +47,7 @@ pub(crate) struct Got {
     pub(crate) body: Vec<u8>,
 }
 
-/// What becomes of messages that were got.
+/// The way to settle messages that were got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Settle {
     Ack,
@@ -199,7 +199,7 @@ impl Client {
         self.call(delete).await
     }
 
-    /// Ends the session in good order. What was done is done whether this succeeds or not.
+    /// Ends the session in good order. Its work stands whether this succeeds or not.
     pub(crate) async fn close(mut self) {
         if let Err(error) = self.call(request::close()).await {
             tracing::debug!(?error, "a session of the HTTP API did not close well");

@@ -1,7 +1,8 @@
 //! Bindings, the default exchange's implicit ones among them: every queue under its own name.
 //!
-//! A binding is named by its two ends and its properties key (see [`name_of`]). In a path that key stands percent-encoded once more; a client that
-//! forgets that is understood, too, where it is clear what it means.
+//! A binding is named by its two ends and its properties key (see [`name_of`]). In a path that key
+//! stands percent-encoded once more; a client that forgets that is understood, too, where it is
+//! clear what it means.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -24,7 +25,7 @@ use warren_node::Node;
 use warren_protocol::Table as FieldTable;
 use warren_routing::{BindingCopy, QueueView, Table, Walk, Wanted, properties_key};
 
-/// What is escaped in a properties key and in a path.
+/// The characters escaped in a properties key and in a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// Virtual host, source, `q` or `e`, destination.
@@ -139,7 +140,7 @@ async fn implicit_ones(node: &Node, vhost: &str) -> Vec<BindingCopy> {
     all
 }
 
-/// Bindings in the table's order. Those that come or go meanwhile may lack.
+/// Bindings in the table's order. Bindings that come or go meanwhile may be missing.
 pub(crate) async fn copied(node: &Node, vhost: &str, wanted: Wanted<'_>) -> Vec<BindingCopy> {
     let mut walk = Walk::new(vhost, wanted);
     while node

@@ -1,6 +1,7 @@
 //! Bounds on what requests that carry messages or definitions may take up together: sessions, memory, imports.
 //!
-//! Who comes beyond a bound is told so at once (503) rather than kept waiting: the memory that waiting takes is what is bounded.
+//! A request beyond a bound is told so at once (503) rather than kept waiting: the memory that
+//! waiting takes is what is bounded.
 
 use crate::error::Error;
 use axum::body::HttpBody;
@@ -17,7 +18,7 @@ const KIBIBYTES_MAX: u32 = 128 * 1024;
 /// A message must fit together with others.
 const BODY_BYTES_MAX: usize = 32 << 20;
 
-/// What is left of everything that is bounded.
+/// The remaining capacity under each bound.
 #[derive(Clone)]
 pub(crate) struct Bounds {
     sessions: Arc<Semaphore>,

@@ -1,7 +1,8 @@
 //! Health checks as RabbitMQ has them: 200 with `"status": "ok"`, or 503 with `"status": "failed"`, the reason and what it is about.
 //!
-//! Each tells of the node that is asked, but for those of the whole cluster: `alarms`, leaders of queues, and its size. What a check is about in RabbitMQ and
-//! does not exist here (mirrors) is never in a bad state.
+//! Each tells of the node that is asked, but for those of the whole cluster: `alarms`, leaders of
+//! queues, and its size. A check of a RabbitMQ feature that does not exist here (mirrors) never
+//! fails.
 
 use crate::amqp::Client;
 use crate::error::Error;
@@ -21,7 +22,7 @@ use warren_node::{Node, NodeInfo};
 use warren_routing::NodeRecord;
 
 const DAY: u64 = 24 * 60 * 60;
-/// What the aliveness test declares, as in RabbitMQ.
+/// The queue that the aliveness test declares, as in RabbitMQ.
 const ALIVENESS_QUEUE: &str = "aliveness-test";
 
 pub(crate) fn ok() -> Response {

@@ -1,7 +1,8 @@
 //! Client connections, channels and consumers of the whole cluster, whichever node is asked.
 //!
-//! Flow: every node that is up is asked at once; those that do not answer within the deadline are left out and named in the header [`SILENT`]. Who may not
-//! see everything sees its own connections, as in RabbitMQ, and may close those.
+//! Flow: every node that is up is asked at once; those that do not answer within the deadline are
+//! left out and named in the header [`SILENT`]. A user who may not see everything sees its own
+//! connections, as in RabbitMQ, and may close those.
 
 use crate::access::{Access, who};
 use crate::error::Error;
@@ -31,7 +32,7 @@ struct Seen {
     info: ConnectionInfo,
 }
 
-/// What is answered beside the rows.
+/// A list's answer: headers beside the rows.
 type Rows = Result<(HeaderMap, Json<Value>), Error>;
 
 /// Connections that the user may see and that `only` chooses, by name, and a header with the nodes that are silent.
@@ -118,7 +119,8 @@ async fn named(
     name: &str,
 ) -> Result<Seen, Error> {
     let name = &in_path(name);
-    // Whose it is decides who may see it, so that one who may not learns that, and not that there is none.
+    // Its user decides who may see it, so that one who may not learns that, and not that there is
+    // none.
     let observed = node.operators().connections(detail, PEERS_DEADLINE).await;
     let found = observed.answers.into_iter().find_map(|(id, infos)| {
         let info = infos.into_iter().find(|info| info.name == *name)?;

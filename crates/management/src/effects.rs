@@ -1,4 +1,5 @@
-//! What of definitions is kept and shown, and has no effect here: known in one place, for the reports of imports and for those who declare something.
+//! The parts of definitions that are kept and shown, and have no effect here: known in one place,
+//! for the reports of imports and for those who declare something.
 //!
 //! The rules of queues are the routing table's to know; only what acts elsewhere is listed here.
 
@@ -23,7 +24,7 @@ const OF_POLICIES: [&str; 2] = [ALTERNATE, "target-group-size"];
 const HEADER: &str = "warren-without-effect";
 /// Clients refuse longer headers than some kilobytes.
 const HEADER_BYTES_MAX: usize = 4096;
-/// What would end a name, or cannot stand in a header.
+/// Characters that would end a name, or cannot stand in a header.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 
 /// The names of what is in a definition that has no effect. Names that RabbitMQ does not know count, too: they may be misspelt.

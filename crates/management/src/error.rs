@@ -42,7 +42,7 @@ impl Error {
         self.reason
     }
 
-    /// What the path names does not exist.
+    /// The object that the path names does not exist.
     pub(crate) fn not_found(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "Object Not Found", reason)
     }

@@ -22,13 +22,13 @@ use warren_routing::{ExchangeView, Table};
 /// The type of an exchange that names none, as AMQP has it.
 const KIND: &str = "direct";
 
-/// What was published to exchanges, by virtual host and name.
+/// Publish counts of exchanges, by virtual host and name.
 type Stats = BTreeMap<(String, String), MessageStats>;
 
 /// Exchanges, and a header with the nodes that did not say what was published through them.
 type Answer = Result<(HeaderMap, Json<Value>), Error>;
 
-/// What was published to all exchanges, or to one.
+/// Publish counts of all exchanges, or of one.
 async fn stats(node: &Arc<Node>, only: Option<(&str, &str)>) -> (Stats, HeaderMap) {
     let only = only.map(|(vhost, name)| (vhost.to_owned(), name.to_owned()));
     let (stats, silent) = node.operators().exchange_stats(only, PEERS_DEADLINE).await;

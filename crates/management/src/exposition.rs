@@ -7,7 +7,7 @@ use warren_node::Latency;
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// What is written, family by family.
+/// The metrics text, family by family.
 #[derive(Default)]
 pub(crate) struct Exposition(String);
 

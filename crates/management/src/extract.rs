@@ -1,4 +1,4 @@
-//! What handlers take from a request, with refusals in the API's own form.
+//! Extractors of a request's parts for handlers, with refusals in the API's own form.
 
 use crate::error::Error;
 use axum::body::Bytes;
@@ -100,7 +100,7 @@ fn unread(status: StatusCode, reason: String) -> Error {
 /// A JSON object that is the body, or a file of a form: `curl -F file=@definitions.json`.
 pub(crate) struct Upload(pub(crate) Body);
 
-/// What forms call the file.
+/// The name of the form field that has the file.
 const FILE: &str = "file";
 
 impl<S: Send + Sync> FromRequest<S> for Upload {
@@ -189,7 +189,7 @@ impl Body {
         match self.0.get("arguments") {
             None | Some(Value::Null) => Ok(Vec::new()),
             Some(Value::Object(fields)) => crate::arguments::to_table(fields),
-            // What PHP makes of an empty map.
+            // PHP encodes an empty map so.
             Some(Value::Array(items)) if items.is_empty() => Ok(Vec::new()),
             Some(other) => Err(Error::bad_request(format!(
                 "arguments must be an object, not {other}"

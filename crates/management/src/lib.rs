@@ -3,14 +3,13 @@
 //! Flow: [`serve`] accepts connections within bounds and hands requests to [`router`]; `access`
 //! asks who is there, and `rights` whether they may; a handler reads the node's table or proposes a
 //! command and answers JSON. Bodies and errors have RabbitMQ's form (`{"error": …, "reason": …}`),
-//! so that its tools can read them. Invariants: nothing but the page is answered that has no right in
-//! the table of operations; a definition is read only from a table that shows everything that was
-//! answered
-//! before (else 503); the table is locked for at most [`CHUNK`] items at a time; every request ends within a deadline; messages are touched only through
-//! AMQP sessions of the user who asks.
+//! so that its tools can read them. Invariants: nothing but the page is answered that has no right
+//! in the table of operations; a definition is read only from a table that shows everything that
+//! was answered before (else 503); the table is locked for at most [`CHUNK`] items at a time; every
+//! request ends within a deadline; messages are touched only through AMQP sessions of the user who
+//! asks.
 //! Departs from RabbitMQ: counts and rates are asked of the queues' owners when listed. Whichever
-//! node is asked answers for the cluster; nodes that
-//! do not answer in time are left out.
+//! node is asked answers for the cluster; nodes that do not answer in time are left out.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -84,7 +83,7 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(5);
 /// RabbitMQ's limit of names.
 const NAME_BYTES_MAX: usize = 255;
 
-/// What handlers share.
+/// The state that handlers share.
 type Shared = axum::extract::State<Arc<Node>>;
 
 /// Makes a change for whoever asks in this request; a refusal is an error.
@@ -109,7 +108,7 @@ async fn change_for(
     change(node, command).await
 }
 
-/// What a put answers, by whether what it puts was there.
+/// The status of a put, by whether its object existed.
 fn put_status(known: bool) -> StatusCode {
     if known {
         StatusCode::NO_CONTENT

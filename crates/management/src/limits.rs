@@ -15,7 +15,7 @@ use warren_model::command::{UserLimit, VhostLimit};
 use warren_node::Node;
 use warren_routing::{Limits, Table};
 
-/// What RabbitMQ's exports call limits of virtual hosts among parameters.
+/// The parameter component for limits of virtual hosts in RabbitMQ's exports.
 pub(crate) const COMPONENT: &str = "vhost-limits";
 /// The name of that parameter.
 const PARAMETER: &str = "limits";
@@ -71,8 +71,8 @@ fn whole(name: &str, value: &Value) -> Result<i64, Error> {
         .ok_or_else(|| Error::bad_request(format!("{name} must be a whole number, not {value}")))
 }
 
-/// The object that limits are, or the list of pairs that `rabbitmqctl export_definitions` makes of it; PHP makes a list of an
-/// empty one, too.
+/// The object that limits are, or the list of pairs that `rabbitmqctl export_definitions` makes of
+/// it; PHP makes a list of an empty one, too.
 fn object(value: &Value) -> Result<Map<String, Value>, Error> {
     let fields = match value {
         Value::Object(fields) => Some(fields.clone()),

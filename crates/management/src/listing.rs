@@ -23,7 +23,7 @@ const PAGE_SIZE_MAX: usize = 500;
 /// Compiled size of a regular expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// What is asked of a list.
+/// A request's options for a list.
 #[derive(Debug)]
 pub(crate) struct Listing {
     page: Option<Page>,
@@ -177,7 +177,8 @@ impl Listing {
     }
 }
 
-/// What of a value is on one of the paths. What has no fields of its own is on none that goes on.
+/// The parts of a value that are on one of the paths. A value without fields is on none that goes
+/// on.
 fn narrowed(value: Value, paths: &[Vec<&str>]) -> Value {
     let Value::Object(fields) = value else {
         return value;
@@ -257,7 +258,7 @@ impl Page {
         }))
     }
 
-    /// What goes along with a page of so many rows.
+    /// The counts that go with a page of so many rows.
     fn numbers<T>(&self, shown: &Chosen<T>, rows: usize) -> Value {
         json!({
             "filtered_count": shown.filtered,

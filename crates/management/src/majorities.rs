@@ -1,6 +1,6 @@
 //! Health checks of majorities: whether the cluster and its queues have them, and would have them without this node.
 //!
-//! What counts is who answers now: the table takes a node that has just died for up for a while.
+//! Only nodes that answer now count: the table takes a node that has just died for up for a while.
 
 use crate::access::Access;
 use crate::checks::{failed, ok};
@@ -64,9 +64,9 @@ pub(crate) async fn critical(
     ))
 }
 
-/// Whether the quorum queues have leaders that answer: those of a virtual host or of all, all of them or those whose names fit a regular expression.
-/// Whoever asks learns how it is, as in RabbitMQ, and the names only of queues in virtual hosts
-/// that it may know of.
+/// Whether the quorum queues have leaders that answer: those of a virtual host or of all, all of
+/// them or those whose names fit a regular expression. Any caller learns how it is, as in RabbitMQ,
+/// and the names only of queues in virtual hosts that it may know of.
 pub(crate) async fn leaders(
     State(node): Shared,
     Extension(access): Extension<Access>,

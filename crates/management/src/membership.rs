@@ -1,8 +1,10 @@
 //! Nodes that leave, for a while or for good: drain, revive, forget.
 //!
-//! A drained node stays up and serves its connections, but nothing is placed on it, and the replicas and leaderships that it has go to the other nodes, at
-//! the pace at which those take them. What cannot move, because it lives in the node's memory, is counted in the answers: it goes when the node stops.
-//! A node is forgotten when it is down, so that it cannot come back by itself in the same moment.
+//! A drained node stays up and serves its connections, but nothing is placed on it, and the
+//! replicas and leaderships that it has go to the other nodes, at the pace at which those take
+//! them. Queues that cannot move, because they live in the node's memory, are counted in the
+//! answers: they go when the node stops. A node is forgotten when it is down, so that it cannot
+//! come back by itself in the same moment.
 
 use crate::error::Error;
 use crate::extract::{Body, Names, Parameters};
@@ -25,7 +27,7 @@ pub(crate) const LOOK_AFTER: Duration = Duration::from_millis(50);
 /// Within this a forgotten node has lost its vote, or the answer is that it has it still. Shorter than a request may take.
 const REMOVAL_DEADLINE: Duration = Duration::from_secs(12);
 
-/// What of a node is to move, has moved, and cannot move.
+/// A node's holdings that are to move, have moved, and cannot move.
 pub(crate) struct Holdings {
     /// Shards that are to have a replica on it.
     placed: usize,
@@ -55,7 +57,7 @@ impl Holdings {
         self.placed == 0 && self.led == 0 && self.held == Some(0)
     }
 
-    /// What the member's entry says of it.
+    /// The holdings as fields of the member's entry.
     fn described(&self, draining: bool) -> Value {
         json!({
             "draining": draining,
@@ -226,7 +228,7 @@ async fn set_draining(node: &Node, name: &str, draining: bool) -> Result<Value, 
     Ok(answer)
 }
 
-/// What the node takes along when it stops.
+/// The queues that are lost when the node stops.
 fn lost(holdings: &Holdings) -> String {
     format!(
         "{} non-durable and {} exclusive queues, with all that is in them, which live in its memory; new ones are declared on the other nodes, exclusive ones with their connection",

@@ -23,7 +23,7 @@ use warren_node::{Draft, Node, PublishError};
 
 /// After so many bytes of bodies, no more messages are got for one answer.
 pub(crate) const GOT_BYTES_MAX: usize = 16 << 20;
-/// What is kept of a session's time for settling what was got.
+/// The part of a session's time reserved for settling the messages got.
 const SETTLING: Duration = Duration::from_secs(2);
 
 /// Publishes a message, and says whether it reached a queue.
@@ -95,7 +95,7 @@ fn payload(body: &mut Body) -> Result<Vec<u8>, Error> {
     }
 }
 
-/// What is asked of a get.
+/// The options of a get.
 #[derive(Debug, PartialEq, Eq)]
 struct Asked {
     count: u64,
@@ -222,7 +222,7 @@ pub(crate) async fn get(
         rows.push(asked.described(got));
         match taken {
             Ok(taken) => memory.merge(taken),
-            // What has been got is answered; there is no room for more.
+            // The messages got so far are answered; there is no room for more.
             Err(_) => break,
         }
     }

@@ -90,7 +90,7 @@ const MESSAGES: [(&str, &str, &str, &str); 11] = [
     ),
 ];
 
-/// What comes and goes: ours, RabbitMQ's name without prefix and suffix, and what it is.
+/// Churn counters: our name, RabbitMQ's name without prefix and suffix, and the help text.
 const CHURN: [(&str, &str, &str); 7] = [
     (
         "connection_created",
@@ -214,7 +214,7 @@ async fn clients(out: &mut Exposition, node: &Arc<Node>) {
     resources(out, node, &process);
 }
 
-/// What the node has of memory, disk and descriptors, and whether it has enough.
+/// The node's memory, disk and descriptors, and whether it has enough.
 fn resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
     out.gauge(
         "rabbitmq_process_open_fds",

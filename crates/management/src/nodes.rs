@@ -1,6 +1,7 @@
 //! Nodes in RabbitMQ's form: what the table knows of each, and what its process says of itself if it answers.
 //!
-//! What RabbitMQ tells of Erlang and Mnesia has no counterpart here and is left out, rather than made up.
+//! RabbitMQ's fields on Erlang and Mnesia have no counterpart here and are left out, rather than
+//! made up.
 
 use crate::error::Error;
 use crate::extract::{Names, Parameters};
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use warren_node::{Node, NodeInfo, Observed};
 use warren_routing::{NodeRecord, Table};
 
-/// What can be declared.
+/// The exchange types that can be declared.
 const EXCHANGE_TYPES: [&str; 6] = [
     "direct",
     "fanout",
@@ -23,7 +24,7 @@ const EXCHANGE_TYPES: [&str; 6] = [
     "x-consistent-hash",
     "x-delayed-message",
 ];
-/// What clients may log in with, and how.
+/// The mechanisms that clients may log in with, and their descriptions.
 const AUTH_MECHANISMS: [(&str, &str); 3] = [
     ("PLAIN", "User name and password"),
     ("AMQPLAIN", "User name and password in a field table"),
@@ -105,7 +106,7 @@ pub(crate) async fn relative_memory(
     Ok(Json(json!({"memory": memory.unwrap_or_else(unknown)})))
 }
 
-/// What RabbitMQ's memory is for beside `binary`, which is messages, and `other_system`. Tools want
+/// RabbitMQ's memory categories beside `binary`, which is messages, and `other_system`. Tools want
 /// each of them.
 const ELSEWHERE: [&str; 24] = [
     "connection_readers",
@@ -148,7 +149,7 @@ fn unknown() -> Value {
     json!("not_available")
 }
 
-/// What a node says of its process, if it answers.
+/// A node's report on its process, if it answers.
 async fn process(node: &Arc<Node>, name: &str) -> Result<Option<NodeInfo>, Error> {
     let observed = node.operators().processes(PEERS_DEADLINE).await;
     let id = named(&node.metadata().table().read(), name)?.id;
@@ -253,8 +254,8 @@ fn of_process(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value {
     row
 }
 
-/// How large the process is when its queues are full and publishers are blocked: what its size is to
-/// be compared with.
+/// How large the process is when its queues are full and publishers are blocked: what its size is
+/// to be compared with.
 pub(crate) fn memory_limit(process: &NodeInfo) -> u64 {
     let others = process.memory_used.saturating_sub(process.queued_bytes);
     others.saturating_add(process.queued_bytes_limit)

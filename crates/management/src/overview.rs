@@ -14,7 +14,8 @@ use warren_model::Command;
 use warren_node::{CLUSTER_NAME, MessageStats, NodeInfo, Observed, add_stats};
 use warren_routing::{NodeRecord, Table};
 
-/// What there is, as far as the user may see it. Totals of messages are those of the owners that answered; the others are named.
+/// The cluster's overview, as far as the user may see it. Totals of messages are those of the
+/// owners that answered; the others are named.
 pub(crate) async fn overview(
     State(node): Shared,
     Extension(growth): Extension<Growth>,

@@ -1,8 +1,9 @@
 //! Parameters of virtual hosts: JSON under a component and a name.
 //!
-//! Two components are something of their own here, and stand in these lists, too, as in RabbitMQ: `operator_policy` and `vhost-limits`. All others are
-//! kept for whoever asks, and have no effect. Administrators and policymakers see and set them;
-//! those two are administrators'. What [`vhosts`] keeps here is not shown.
+//! Two components are something of their own here, and stand in these lists, too, as in RabbitMQ:
+//! `operator_policy` and `vhost-limits`. All others are kept for whoever asks, and have no effect.
+//! Administrators and policymakers see and set them; those two are administrators'. The entries
+//! that [`vhosts`] keeps here are not shown.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -32,7 +33,7 @@ pub(crate) fn described((parameter, value): (&ParameterKey, &str)) -> Value {
     })
 }
 
-/// What sets the parameter that a row describes.
+/// The commands that set the parameter that a row describes.
 pub(crate) fn read(
     parameter: ParameterKey,
     origin: Origin,
@@ -71,7 +72,7 @@ pub(crate) fn read(
     }
 }
 
-/// What takes a parameter away.
+/// The commands that take a parameter away.
 fn clear(parameter: ParameterKey) -> Result<Vec<Command>, Error> {
     match parameter.component.as_str() {
         limits::COMPONENT => limits::read_parameter(&parameter.vhost, &Value::Object(Map::new())),

@@ -16,7 +16,7 @@ use warren_model::command::{ApplyTo, Policy};
 use warren_model::{Command, Definition};
 use warren_routing::{Effective, Pattern};
 
-/// What RabbitMQ's exports call operator policies among parameters.
+/// The parameter component for operator policies in RabbitMQ's exports.
 pub(crate) const OPERATOR_COMPONENT: &str = "operator_policy";
 
 /// Which kind of policy a path is about.
@@ -48,7 +48,7 @@ pub(crate) enum Origin {
     Export,
 }
 
-/// What a key takes.
+/// The kind of value that a key takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Takes {
     /// A whole number, from one to another.
@@ -167,7 +167,7 @@ pub(crate) fn as_parameter(policy: &Policy) -> Value {
     })
 }
 
-/// What a row says of policies that apply.
+/// A row's fields on the policies that apply.
 #[derive(Serialize)]
 pub(crate) struct InRow<'a> {
     policy: Option<&'a str>,

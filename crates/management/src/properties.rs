@@ -46,7 +46,7 @@ fn headers(fields: &Map<String, Json>) -> Result<Option<Vec<u8>>, Error> {
     match given(fields, "headers") {
         None => Ok(None),
         Some(Json::Object(headers)) => arguments::to_table(headers).map(Some),
-        // What PHP makes of an empty map.
+        // PHP encodes an empty map so.
         Some(Json::Array(items)) if items.is_empty() => Ok(Some(Vec::new())),
         Some(other) => Err(Error::bad_request(format!(
             "headers must be an object, not {other}"

@@ -1,5 +1,5 @@
-//! What a queue shows beside its length: its rules, and its leader's details as fields, as metrics
-//! and as a health check.
+//! A queue's state beside its length: its rules, and its leader's details as fields, as metrics and
+//! as a health check.
 
 use crate::access::Access;
 use crate::exposition::Exposition;

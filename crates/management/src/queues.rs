@@ -25,7 +25,7 @@ use warren_model::{Command, Definition, Outcome, QueueId, SessionId, ShardId};
 use warren_node::{Node, Ownership, QueueCounts};
 use warren_routing::{NodeRecord, QueueView, Table};
 
-/// What [`policies::InRow`] says.
+/// The fields of [`policies::InRow`].
 const POLICIES: [&str; 3] = ["policy", "operator_policy", "effective_policy_definition"];
 
 pub(crate) async fn list_all(
@@ -107,7 +107,7 @@ enum Detail {
     All,
     /// How many messages they have.
     Totals,
-    /// What they are declared as: no owner is asked.
+    /// Their declarations only: no owner is asked.
     Nothing,
 }
 
@@ -201,7 +201,8 @@ impl Queues {
         }
     }
 
-    /// A queue's fields, by RabbitMQ's names. What is not known, or not asked for, is left out.
+    /// A queue's fields, by RabbitMQ's names. Fields that are unknown or not asked for are left
+    /// out.
     fn put(
         &self,
         queue: &QueueView<'_>,
@@ -414,7 +415,8 @@ async fn declare(node: &Arc<Node>, access: &Access, queue: &NewQueue) -> Result<
     )))
 }
 
-/// Deletes a queue. What `if-empty` and `if-unused` ask is its owner's to say, which a session of the user's asks.
+/// Deletes a queue. Its owner decides on `if-empty` and `if-unused`, asked by a session of the
+/// user's.
 pub(crate) async fn delete(
     State(node): Shared,
     Extension(access): Extension<Access>,

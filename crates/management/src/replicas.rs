@@ -1,7 +1,8 @@
 //! Where a queue's replicas are, who leads them, and giving the leadership to another one.
 //!
-//! A durable queue lives in a shard, together with others; it is the shard that has replicas and a leader, so that what is said and done here holds for
-//! all queues of the shard. Only the leader tells each replica's index; other nodes ask it for their lags.
+//! A durable queue lives in a shard, together with others; it is the shard that has replicas and a
+//! leader, so that what is said and done here holds for all queues of the shard. Only the leader
+//! tells each replica's index; other nodes ask it for their lags.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -34,7 +35,7 @@ fn shard_of(table: &Table, vhost: &str, name: &str) -> Result<ShardId, Error> {
     }
 }
 
-/// What is known of a queue's replicas.
+/// The known state of a queue's replicas.
 pub(crate) async fn status(
     State(node): Shared,
     Names((vhost, name)): Names<(String, String)>,

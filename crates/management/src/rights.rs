@@ -1,4 +1,4 @@
-//! Who may do what, as in RabbitMQ 4.3: every operation has a [`Right`], which stands with it in
+//! Access rights, as in RabbitMQ 4.3: every operation has a [`Right`], which stands with it in
 //! [`operations`].
 //!
 //! Departs from RabbitMQ: whoever sees a virtual host or a policy in a list may ask for it by its
@@ -25,12 +25,12 @@ use std::sync::Arc;
 use warren_node::Node;
 use warren_routing::Table;
 
-/// Who may use an operation.
+/// The users who may use an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Right {
     /// Everybody, without a login.
     Everybody,
-    /// Whoever may use the API: what the answer has is decided for each.
+    /// Any user of the API: the answer's content is decided for each.
     User,
     /// Monitors and administrators.
     Monitor,
@@ -38,7 +38,7 @@ pub(crate) enum Right {
     Policymaker,
     /// Administrators.
     Administrator,
-    /// Who has permissions in the virtual host, and administrators.
+    /// Users with permissions in the virtual host, and administrators.
     Vhost,
     /// The same, and monitors.
     VhostOrMonitor,

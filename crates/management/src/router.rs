@@ -64,9 +64,9 @@ pub fn router(node: Arc<Node>) -> Router {
         .with_state(node)
 }
 
-/// What an answer is made of.
+/// The state that an answer needs.
 enum Needs {
-    /// What is told in whatever state the node is.
+    /// Nothing: the answer is given in any state of the node.
     Nothing,
     /// A table that shows everything that was answered to anybody before.
     CurrentTable,
@@ -82,7 +82,7 @@ fn guarded(node: &Arc<Node>, routes: Router<Arc<Node>>, needs: Needs) -> Router<
     routes.route_layer(from_fn_with_state(node.clone(), rights::log_in))
 }
 
-/// What is told of the node itself.
+/// Routes that tell of the node itself.
 fn own() -> Router<Arc<Node>> {
     Router::new()
         .route("/api/health", get(status::health))
@@ -241,7 +241,7 @@ fn clients() -> Router<Arc<Node>> {
         )
 }
 
-/// What is done in a session of the user's own.
+/// Routes that work in a session of the user's own.
 fn in_sessions(node: &Node, bounds: &Bounds) -> Router<Arc<Node>> {
     let body_max =
         bounds::publish_body_max(node.config().settings.limits.message_max, BODY_BYTES_MAX);
@@ -316,7 +316,7 @@ fn policies() -> Router<Arc<Node>> {
         .merge(parameters)
 }
 
-/// What all nodes share.
+/// Routes for the state that all nodes share.
 fn definitions() -> Router<Arc<Node>> {
     Router::new()
         .route("/api/cluster/drain/{node}", post(membership::drain))

@@ -1,9 +1,10 @@
 //! The HTTP listener: bounded in connections, in what one may hold, and in how long.
 //!
 //! A client that sends its request slowly or not at all is dropped after [`HEAD_DEADLINE`], one
-//! that reads its answer slowly after [`LIFETIME`]. Who waits for a login is counted apart, so that
-//! a flood of wrong passwords keeps nobody out. What is no HTTP is answered with 400 and closed.
-//! Empty parts of a path are passed over, as RabbitMQ does it and some of its tools rely on.
+//! that reads its answer slowly after [`LIFETIME`]. A client that waits for a login is counted
+//! apart, so that a flood of wrong passwords keeps nobody out. Input that is not HTTP is answered
+//! with 400 and closed. Empty parts of a path are passed over, as RabbitMQ does it and some of its
+//! tools rely on.
 
 use crate::router;
 use axum::Router;
@@ -155,7 +156,7 @@ async fn serve_one(
     }
 }
 
-/// What paths begin with that name an exchange next, after its virtual host.
+/// The prefix of paths that name an exchange next, after its virtual host.
 const EXCHANGES: &str = "/api/exchanges/";
 
 /// The path without an empty name in the place of an exchange's: the default exchange's, which the

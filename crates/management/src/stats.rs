@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use warren_node::{MessageStats, Rated};
 
-/// What is delivered or got: the sum that RabbitMQ calls `deliver_get`.
+/// Deliveries and gets: the sum that RabbitMQ calls `deliver_get`.
 const DELIVERED: [&str; 4] = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
 
 /// `message_stats`: only what has ever happened, as in RabbitMQ.

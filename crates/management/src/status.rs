@@ -1,4 +1,5 @@
-//! What Warren has beyond RabbitMQ: health, the table's digest, explanations, the ring and the metadata group.
+//! Warren's routes beyond RabbitMQ's: health, the table's digest, explanations, the ring and the
+//! metadata group.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -261,7 +262,7 @@ pub(crate) async fn explain(
         .queues
         .is_empty()
         .then(|| why_nowhere(vhost, key, &explanation.steps));
-    // What is not permitted is refused before it is looked whether the exchange is there.
+    // Permissions are checked before the exchange is looked up.
     let failed = explanation.error.as_ref().map(RouteError::refusal);
     let error = refused.or(failed).map(|refusal| error(&refusal));
     let unroutable = unroutable.filter(|_| error.is_none());

@@ -58,7 +58,7 @@ fn check_unprotected(table: &Table, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Who has logged in.
+/// The user who has logged in.
 pub(crate) async fn whoami(Extension(access): Extension<Access>) -> Json<Value> {
     Json(json!({"name": access.name, "tags": access.tags}))
 }
@@ -83,8 +83,9 @@ pub(crate) async fn get(
         .ok_or_else(|| no_user(&name))
 }
 
-/// Makes or replaces a user; `limits` and `permissions` set what they name. Without a password or its hash it cannot log in with one, whether it could before or not, as in
-/// RabbitMQ: that is how tools lock a user out.
+/// Makes or replaces a user; `limits` and `permissions` set what they name. Without a password or
+/// its hash it cannot log in with one, whether it could before or not, as in RabbitMQ: that is how
+/// tools lock a user out.
 pub(crate) async fn put(
     State(node): Shared,
     Names(name): Names<String>,
@@ -219,7 +220,8 @@ pub(crate) fn tags(body: &Body) -> Result<Vec<String>, Error> {
         .collect())
 }
 
-/// A hash and how it was made: RabbitMQ's in base64, Argon2id's as it is. What begins as such a one needs no name of its algorithm.
+/// A hash and how it was made: RabbitMQ's in base64, Argon2id's as it is. A hash that begins like
+/// Argon2id's needs no name of its algorithm.
 fn hashed(hash: &str, algorithm: Option<&str>) -> Result<(PasswordHashing, Vec<u8>), Error> {
     match algorithm {
         Some(SHA512) => Ok((PasswordHashing::SaltedSha512, password_hash(hash, 64)?)),

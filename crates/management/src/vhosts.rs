@@ -20,7 +20,7 @@ use warren_routing::{Table, queue_types};
 
 /// The type of queues where no other is the default.
 const USUAL_TYPE: &str = "classic";
-/// What RabbitMQ's older releases call a default queue type that is not set.
+/// The name in RabbitMQ's older releases for a default queue type that is not set.
 const UNSET: &str = "undefined";
 
 /// Whether a virtual host is protected from deletion is kept as a parameter of this component,
@@ -37,7 +37,7 @@ fn protection(vhost: &str) -> ParameterKey {
     }
 }
 
-/// What protects a virtual host from deletion, or lets it be deleted again.
+/// The command that protects a virtual host from deletion, or lets it be deleted again.
 pub(crate) fn set_protection(vhost: &str, is_protected: bool) -> Command {
     Command::PutParameter {
         parameter: protection(vhost),
@@ -77,7 +77,7 @@ fn described(table: &Table, name: &str) -> Value {
     row
 }
 
-/// What is in the virtual hosts, on nodes that answer.
+/// The contents of the virtual hosts, on nodes that answer.
 struct Contents {
     totals: BTreeMap<String, VhostTotals>,
     observed: Observed<()>,
@@ -143,7 +143,7 @@ pub(crate) fn exported(table: &Table, name: &str) -> Value {
     row
 }
 
-/// What a body says of a virtual host of which `before` was said; nothing if it does not speak of it.
+/// A virtual host's details from a body, on top of `before`; nothing if the body has none.
 pub(crate) fn details(body: &Body, before: VhostDetails) -> Result<Option<VhostDetails>, Error> {
     let keys = ["description", "tags", "default_queue_type"];
     if !keys.iter().any(|key| body.0.contains_key(*key)) {

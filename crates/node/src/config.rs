@@ -1,4 +1,4 @@
-//! What a node needs to be told.
+//! A node's configuration.
 
 use crate::alarms::FreeDisk;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub struct Config {
     pub http: String,
     /// Listeners beside those two, to show to people: protocol (`amqp/ssl`, `https`) and `host:port`.
     pub listeners: Vec<(String, String)>,
-    /// What the process reads and writes, to show to people.
+    /// The files that the process reads and writes, to show to people.
     pub files: Files,
     /// The nodes that the cluster is founded with, this one among them.
     pub peers: Vec<PeerAddress>,
@@ -42,7 +42,7 @@ pub struct Config {
     pub seed: Option<u64>,
     /// Free space where the data lies; `None`: never low.
     pub free_disk: Option<FreeDisk>,
-    /// What clients may do.
+    /// The settings that bound clients.
     pub settings: Settings,
     /// A user that the founder makes, with all permissions in vhost `/`: name and password.
     pub first_user: Option<(String, String)>,
@@ -63,7 +63,7 @@ pub struct Files {
 /// Limits and waits.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// What is offered to clients.
+    /// The limits offered to clients.
     pub limits: Limits,
     /// How long a publish waits on a node that may not route before it is nacked, or its connection closed.
     pub unroutable_wait: Duration,
@@ -80,13 +80,15 @@ pub struct Settings {
     /// How many wrong logins a minute, from one address or as one user, are answered at once; later
     /// ones are answered late. 0: any number.
     pub login_failures_a_minute: u32,
-    /// Whoever publishes to an exchange needs write permission on each queue that a message goes to as well: queues without are left out.
+    /// A user who publishes to an exchange needs write permission on each queue that a message goes
+    /// to as well: queues without are left out.
     pub queue_write_checks: bool,
     /// Queues that `/metrics/per-object` may show; 0: it shows none.
     pub metrics_objects_max: usize,
     /// How much of the shards' logs is kept.
     pub logs: ShardLogs,
-    /// Milliseconds since the Unix epoch, by which messages expire: the system's, or a simulation's.
+    /// Milliseconds since the Unix epoch, by which messages expire: the system's, or a
+    /// simulation's.
     pub wall_clock_ms: fn() -> u64,
 }
 
@@ -106,7 +108,8 @@ pub struct ShardLogs {
 }
 
 impl ShardLogs {
-    /// What suits a disk of so many bytes: the logs of all shards take a third of it at most, and no more than is usual.
+    /// The sizes that suit a disk of so many bytes: the logs of all shards take a third of it at
+    /// most, and no more than is usual.
     pub fn of_disk(bytes: u64, shards: u16) -> Self {
         let (usual, share) = (Self::default(), bytes / u64::from(shards.max(1)));
         Self {

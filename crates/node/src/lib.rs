@@ -1,12 +1,15 @@
 //! A whole node as a library: the server binary and the simulator run the same code.
 //!
-//! Flow: [`Node::start`] opens the storage's identity, the metadata group and the links; [`Node::serve`] runs one client connection. A publish goes from
-//! its session ([`sessions`]) to the lane of its queue's owner ([`lanes`]) and from there to the consumer's session.
-//! Imports go one way: [`operators`] → [`shards`] → [`lanes`] → [`sessions`] → [`access`] →
-//! [`directory`] → [`counters`]. [`node`] holds their state and carries messages between them.
-//! A room adds no methods to [`Node`]: it has a type of its own, such as [`Operators`].
-//! Seams: the storage, the UDP network and the byte stream of a client are given by the caller; time is tokio's, randomness comes from one seed.
-//! Invariants: a node routes only while it holds its lease; a session's traffic to one queue is never reordered; memory a connection is bounded.
+//! Flow: [`Node::start`] opens the storage's identity, the metadata group and the links;
+//! [`Node::serve`] runs one client connection. A publish goes from its session ([`sessions`]) to
+//! the lane of its queue's owner ([`lanes`]) and from there to the consumer's session. Imports go
+//! one way: [`operators`] → [`shards`] → [`lanes`] → [`sessions`] → [`access`] → [`directory`] →
+//! [`counters`]. [`node`] holds their state and carries messages between them. A room adds no
+//! methods to [`Node`]: it has a type of its own, such as [`Operators`].
+//! Seams: the storage, the UDP network and the byte stream of a client are given by the caller;
+//! time is tokio's, randomness comes from one seed.
+//! Invariants: a node routes only while it holds its lease; a session's traffic to one queue is
+//! never reordered; memory a connection is bounded.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -1,8 +1,9 @@
 //! A whole node: metadata group, links, lanes of queues and client sessions, wired together.
 //!
-//! A publish: session → [`crate::sessions::publisher`] (routes, batches) → lane of the owner, here or over a link → for a replicated queue: the log of its shard, and back →
-//! session of the consumer.
-//! A declare: session → [`crate::sessions::client`] → `Metadata::propose` → applied on every node that may route → reply.
+//! A publish: session → [`crate::sessions::publisher`] (routes, batches) → lane of the owner, here
+//! or over a link → for a replicated queue: the log of its shard, and back → session of the
+//! consumer. A declare: session → [`crate::sessions::client`] → `Metadata::propose` → applied on
+//! every node that may route → reply.
 
 mod exclusives;
 mod first_start;
@@ -65,7 +66,7 @@ pub enum NodeError {
     /// The data folder cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// What the data folder says of the node makes no sense.
+    /// The data folder's record of the node makes no sense.
     #[error(
         "the node's record {what} in its data folder is damaged; restore the folder, or wipe it and let the node join anew"
     )]
@@ -277,7 +278,7 @@ impl Node {
         Incarnation(self.incarnation.load(Ordering::Acquire))
     }
 
-    /// What an operator may tune.
+    /// The settings that an operator may tune.
     pub fn settings(&self) -> &Settings {
         &self.config.settings
     }
@@ -330,7 +331,7 @@ impl Node {
         self.placer.remedy.get().copied()
     }
 
-    /// What the storage has done since it was opened.
+    /// The storage's counters since it was opened.
     pub fn storage_stats(&self) -> StorageStats {
         self.storage.stats()
     }
@@ -361,7 +362,8 @@ impl Node {
         self.placer.wake();
     }
 
-    /// A shard's replica cannot go on: it takes part no more while this process runs. What it has acknowledged and voted for stays, since the others count on it.
+    /// A shard's replica cannot go on: it takes part no more while this process runs. Its
+    /// acknowledgements and votes stay, since the others count on them.
     pub(crate) fn stop_shard(self: Arc<Self>, shard: ShardId) {
         let node = self.clone();
         self.work

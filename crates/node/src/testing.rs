@@ -208,7 +208,7 @@ impl Amqp {
         }
     }
 
-    /// What is made of the next frame; none if the node closes the connection.
+    /// The next frame, as `read` decodes it; none if the node closes the connection.
     pub(crate) async fn frame<T>(&mut self, read: impl Fn(&RawFrame<'_>) -> T) -> Option<T> {
         loop {
             if let Some(frame) = parse_frame(&self.incoming, 0).unwrap() {

@@ -1,4 +1,5 @@
-//! Frames between nodes: the calls of sessions and queues ([`warren_queue::calls`]), and what nodes say as such.
+//! Frames between nodes: the calls of sessions and queues ([`warren_queue::calls`]), and what nodes
+//! say as such.
 //!
 //! Between nodes a message is an rkyv archive in a frame's head; records lie in its bulk, untouched. Both are checked when received: a peer's
 //! bytes cannot make a node panic or take memory beyond what arrived.
@@ -25,7 +26,7 @@ pub(crate) enum ToNode {
     Leads { shard: ShardId, term: u64 },
     /// All of the sending node's sessions have attached their consumers to the leader of this term.
     Reattached { shard: ShardId, term: u64 },
-    /// What the sending node is low on.
+    /// The resources that the sending node is low on.
     Low { memory: bool, disk: bool },
     /// The sending node should lead a shard, and is ready to: it is linked with every node that is up.
     Wants { shard: ShardId },
@@ -92,7 +93,7 @@ fn check_version(version: u8) -> Result<(), Malformed> {
     Ok(())
 }
 
-/// What comes from another node in the traffic class publish.
+/// A frame from another node in the traffic class publish.
 #[derive(Debug)]
 pub(crate) enum FromPeer {
     /// For a lane of this node.

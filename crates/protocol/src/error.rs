@@ -14,7 +14,7 @@ pub enum DecodeError {
     /// Bytes are left after the last field.
     #[error("cannot decode {what}: {count} unexpected bytes follow its last field")]
     TrailingBytes {
-        /// What was decoded.
+        /// The item that was decoded.
         what: &'static str,
         /// How many bytes are left over.
         count: usize,

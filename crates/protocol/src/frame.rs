@@ -19,14 +19,14 @@ pub const FRAME_BODY: u8 = 3;
 pub const FRAME_HEARTBEAT: u8 = 8;
 /// The octet that ends every frame.
 pub const FRAME_END: u8 = 0xCE;
-/// What a frame adds to its payload: seven octets before it, one after.
+/// The bytes that a frame adds to its payload: seven octets before it, one after.
 pub const FRAME_OVERHEAD: usize = 8;
 /// The smallest `frame_max` that may be negotiated, and the limit before negotiation.
 pub const FRAME_MIN_SIZE: u32 = 4096;
 /// The eight bytes that a 0-9-1 client opens with, and the answer to any others.
 pub const PROTOCOL_HEADER: [u8; 8] = *b"AMQP\0\0\x09\x01";
 
-/// What a frame carries.
+/// The kind of a frame's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum FrameKind {
@@ -43,7 +43,7 @@ pub enum FrameKind {
 /// One whole frame in a receive buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RawFrame<'a> {
-    /// What it carries.
+    /// The kind of its payload.
     pub kind: FrameKind,
     /// The channel; 0 is the connection itself.
     pub channel: u16,

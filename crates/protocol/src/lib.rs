@@ -7,8 +7,8 @@
 //! - No I/O, no clock, no allocation while decoding, no panic whatever the input: a decoded value borrows the bytes that it was
 //!   decoded from, hostile lengths are compared with what is there before they are used, and nesting is bounded
 //!   ([`MAX_NESTING`]).
-//! - What a client sent can be sent on byte for byte: tables and property lists keep their raw bytes, so no field type, order,
-//!   duplicate key or odd boolean is lost by passing through.
+//! - A client's input can be sent on byte for byte: tables and property lists keep their raw bytes,
+//!   so no field type, order, duplicate key or odd boolean is lost by passing through.
 //!
 //! Cost: decoding is linear in the payload; tables inside methods are validated once, when they are decoded, and never again.
 //!

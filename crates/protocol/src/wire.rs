@@ -171,8 +171,8 @@ pub(crate) fn put_long(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// A length as the wire's 32 bits. What is encoded here is bounded far below 4 GiB (bodies by the message limit, tables by the frame
-/// they came in).
+/// A length as the wire's 32 bits. Values encoded here are bounded far below 4 GiB (bodies by the
+/// message limit, tables by the frame they came in).
 #[inline(always)]
 pub(crate) fn length_u32(len: usize) -> u32 {
     debug_assert!(u32::try_from(len).is_ok(), "length beyond 32 bits");

@@ -1,4 +1,4 @@
-//! What sessions and a queue's leader say to each other, on one node and between nodes.
+//! Calls between sessions and a queue's leader, on one node and between nodes.
 //!
 //! Between nodes these are rkyv archives, which nodes of earlier releases read by their layout. So
 //! no struct gets another field, and a new variant comes last, is no larger than the largest there
@@ -65,7 +65,7 @@ pub struct Batch {
     pub block: Bytes,
 }
 
-/// What a session publishes to and settles in queues of one shard.
+/// A session's publishes and settlements for queues of one shard.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct ShardBatch {
     pub shard: ShardId,
@@ -152,13 +152,14 @@ pub enum Ask {
     Delete {
         if_unused: bool,
         if_empty: bool,
-        /// Who asks for it, and from where, for the audit log.
+        /// The user who asks for it, and from where, for the audit log.
         user: String,
         peer: String,
     },
     /// Answered when all that the session sent before is dealt with, and the deletions that it led to are done. Of no queue.
     Fence,
-    /// The terms of the consumer that the session asks for next. Nobody awaits its answer. From level 3 on.
+    /// The terms of the consumer that the session asks for next. Nobody awaits its answer. From
+    /// level 3 on.
     Terms {
         consumer: u32,
         terms: Terms,
@@ -245,7 +246,8 @@ impl Ask {
         }
     }
 
-    /// Whether whoever asks is told so when nobody answers in time. Who comes back or ends something waits for as long as the queue is there.
+    /// Whether the requester is told so when nobody answers in time. A session that comes back or
+    /// ends something waits for as long as the queue is there.
     pub fn must_be_answered(&self) -> bool {
         match self {
             Ask::Count
@@ -307,7 +309,7 @@ pub struct Deliveries {
     /// Term in which the shard's leader sends them; 0 from queues that are not replicated.
     pub term: u64,
     pub items: Vec<DeliveryItem>,
-    /// What the items' block numbers stand for.
+    /// The blocks that the items' block numbers stand for.
     #[rkyv(with = Skip)]
     pub blocks: Vec<Bytes>,
 }
@@ -352,7 +354,7 @@ pub enum Answer {
     },
 }
 
-/// What an operator asks of a queue. From level 3 on.
+/// An operator's request to a queue. From level 3 on.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub enum Operation {
     /// Deliveries wait, or go on. Answer: [`Answer::Done`].

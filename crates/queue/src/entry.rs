@@ -85,7 +85,7 @@ pub struct Run {
 /// One change of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op<'a> {
-    /// What a session published and settled.
+    /// A session's publishes and settlements.
     Batch(Batch<'a>),
     /// The leader settles.
     Settled(Span),
@@ -118,7 +118,7 @@ pub enum Op<'a> {
 /// A batch as it lies in its entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Batch<'a> {
-    /// Who published.
+    /// The session that published.
     pub session: SessionId,
     /// Counts the session's batches for this shard, from 1 on.
     pub number: u64,
@@ -145,7 +145,7 @@ impl Batch<'_> {
         })
     }
 
-    /// What is settled.
+    /// The spans of settled messages.
     pub fn settles(&self) -> impl Iterator<Item = Span> + '_ {
         self.settles.chunks_exact(SPAN).map(span_of)
     }

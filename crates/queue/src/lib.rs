@@ -1,7 +1,7 @@
 //! Queues as pure state machines: no I/O, no clock.
 //!
-//! - [`shard`] is what every replica keeps: an [`index`] for each queue, changed by the [`entry`]s of
-//!   the shard's log. It knows nothing of rules or consumers.
+//! - [`shard`] is what every replica keeps: an [`index`] for each queue, changed by the [`entry`]s
+//!   of the shard's log. It knows nothing of rules or consumers.
 //! - `queue` is one queue as its leader serves it: which message goes to whom, and what its rules
 //!   do to it. It works on positions, and reads a record only when it needs one.
 //! - [`leader`] serves all queues of a shard, or a lane's queues that are not replicated. It turns

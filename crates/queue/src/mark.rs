@@ -71,7 +71,8 @@ pub struct Mark {
     pub failures: u32,
 }
 
-/// The first millisecond at which `span_ms` have passed since any moment of the millisecond `from_ms`.
+/// The first millisecond at which `span_ms` have passed since any moment of the millisecond
+/// `from_ms`.
 pub(crate) fn after(from_ms: u64, span_ms: u64) -> u64 {
     from_ms
         .saturating_add(span_ms)

@@ -1,8 +1,11 @@
 //! A shard's replicated state: its queues' indexes, and up to which batch each session has published.
 //!
-//! Flow: every replica calls [`Shard::apply`] with each committed entry, in order; what the entry led to comes back as [`Effect`]s, of which only the leader
-//! makes use. Equal entries make equal states on all replicas, except for where a message lies ([`crate::index::Location`]), which is each one's own matter.
-//! Invariant: a batch is applied once, however often it is in the log: its number follows the session's last one, or it is passed over.
+//! Flow: every replica calls [`Shard::apply`] with each committed entry, in order; what the entry
+//! led to comes back as [`Effect`]s, of which only the leader makes use. Equal entries make equal
+//! states on all replicas, except for where a message lies ([`crate::index::Location`]), which is
+//! each one's own matter.
+//! Invariant: a batch is applied once, however often it is in the log: its number follows the
+//! session's last one, or it is passed over.
 
 use crate::cause::Cause;
 use crate::entry::{BadEntry, Op, Reader, Run, Span, record_at};
@@ -14,7 +17,7 @@ use warren_model::head::Head;
 use warren_model::planted;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId};
 
-/// What comes of an entry.
+/// An effect of applying an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Messages of a run have arrived at a queue.
@@ -54,7 +57,8 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// A state that was kept: queues, sessions' last batches and refusals, and the entry applied last.
+    /// A state that was kept: queues, sessions' last batches and refusals, and the entry applied
+    /// last.
     pub fn restore(
         queues: impl IntoIterator<Item = (QueueId, Index)>,
         sessions: impl IntoIterator<Item = (SessionId, u64)>,

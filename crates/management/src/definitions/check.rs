@@ -15,7 +15,7 @@ use warren_model::{
 use warren_node::Node;
 use warren_routing::{Applied, Table};
 
-/// What stands for all nodes of the cluster in the table that is tried on.
+/// The node that stands for all nodes of the cluster in the table that is tried on.
 const STAND_IN: (NodeId, Incarnation) = (NodeId(1), Incarnation(1));
 const SHARD: Place = Place::Shard(ShardId(0));
 
@@ -87,7 +87,7 @@ fn apply(table: &mut Table, commands: &[Command]) -> Vec<Outcome> {
     table.apply(table.index() + 1, commands, &mut Applied::default())
 }
 
-/// What the cluster has of all that is named.
+/// Commands that recreate every named object that the cluster has.
 async fn context(node: &Node, definitions: &[Definition]) -> Vec<Command> {
     let mut live = Live {
         node,
@@ -174,7 +174,7 @@ impl Live<'_> {
     }
 
     async fn exchange(&mut self, vhost: &str, name: &str) {
-        // Those that are always there come with the virtual host.
+        // Built-in exchanges come with the virtual host.
         if !name.is_empty() && !name.starts_with("amq.") {
             let table = self.node.metadata().table().read();
             self.commands

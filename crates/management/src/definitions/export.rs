@@ -235,7 +235,7 @@ struct Bindings {
 }
 
 impl Bindings {
-    /// What all exported rows end with.
+    /// The fields that all exported rows end with.
     fn put_rest(&self, vhost: &str, arguments: &[u8], fields: &mut impl Fields) {
         if arguments.is_empty() {
             fields.put("arguments", || json!({}));

@@ -1,9 +1,11 @@
 //! The import: read, and carried out as one command, so that all of it comes about on every node at once, or nothing.
 //!
-//! Flow: [`read`] makes definitions of the JSON, in an order in which they can succeed; queues get their places; one command carries all of them through the
-//! metadata log. If one is refused, the table takes back those before it. A dry run tries them on a table of its own ([`check`]) and says what they would do
-//! ([`report`]); so all refusals are told, too. Once begun, an import goes on though its client leaves. One at a time runs on a node.
-//! What people's files have and nobody would miss does not stand in the way ([`pass_over`]).
+//! Flow: [`read`] makes definitions of the JSON, in an order in which they can succeed; queues get
+//! their places; one command carries all of them through the metadata log. If one is refused, the
+//! table takes back those before it. A dry run tries them on a table of its own ([`check`]) and
+//! says what they would do ([`report`]); so all refusals are told, too. Once begun, an import goes
+//! on though its client leaves. One at a time runs on a node. Entries of people's files that nobody
+//! would miss do not stand in the way ([`pass_over`]).
 //! Bounds: the largest body, and [`IMPORTED_QUEUES_MAX`] queues.
 
 use super::check::check;
@@ -142,7 +144,7 @@ async fn carry_out(node: &Arc<Node>, who: Who, definitions: Definitions) -> Resu
                 let mut refusals = Refusals::default();
                 check(node, &all, &mut refusals).await;
                 refusals.verdict()?;
-                // What was in the way has gone meanwhile.
+                // The obstacle has gone meanwhile.
                 return Err(refused(&refusal));
             }
             Outcome::Done | Outcome::Queue { .. } => return Ok(()),

@@ -29,7 +29,7 @@ fn refused(refusal: &Refusal) -> Error {
     Error::bad_request(format!("nothing is imported, since {}", refusal.text))
 }
 
-/// What JSON text makes of raw field table entries.
+/// Raw field table entries after a round trip through JSON text.
 fn through_text(entries: &[u8]) -> Value {
     let json = arguments::to_json(entries);
     // Numbers with a point may come back a little off.

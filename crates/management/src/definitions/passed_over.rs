@@ -1,10 +1,11 @@
-//! What an import passes over, so that files come in as people have them, and again and again.
+//! Definitions that an import passes over, so that files come in as people have them, and again and
+//! again.
 //!
-//! Flow: after the file is read and before anything is refused, what is there already with other
-//! properties is taken out of the import, and so is what could not come about and harms nobody:
-//! streams, the broker's own exchanges, and bindings of which an end is missing. Each is named, but
-//! for the broker's own, which are there as they should be.
-//! What speaks of a virtual host that does not exist is left in, and so refused.
+//! Flow: after the file is read and before anything is refused, objects that exist already with
+//! other properties are taken out of the import, and so are those that could not come about and
+//! harm nobody: streams, the broker's own exchanges, and bindings of which an end is missing. Each
+//! is named, but for the broker's own, which are there as they should be. A definition in a virtual
+//! host that does not exist is left in, and so refused.
 
 use super::read::Definitions;
 use crate::CHUNK;
@@ -15,7 +16,7 @@ use warren_node::Node;
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{Table, is_predeclared};
 
-/// What the names of the broker's own exchanges begin with.
+/// The name prefix of the broker's own exchanges.
 const OWN: &str = "amq.";
 
 /// Whether a definition stays in the import.
@@ -27,7 +28,7 @@ enum Verdict {
     Passed(String),
 }
 
-/// What an import brings that later parts of it may need.
+/// Objects that an import brings and later parts of it may need.
 #[derive(Default)]
 struct Given {
     vhosts: HashSet<String>,

@@ -1,7 +1,9 @@
-//! What an import asks for, read from JSON; what makes no sense in it is named and passed over, so that all of that can be told.
+//! An import's definitions, read from JSON; invalid ones are named and passed over, so that all of
+//! them can be told.
 //!
-//! What has no equivalent here (whatever a list of another name holds) is not dropped in silence: it is refused, unless the request
-//! says that it is to be ignored. What RabbitMQ notes of itself among the global parameters is passed over, and told in the report.
+//! An entry that has no equivalent here (whatever a list of another name holds) is not dropped in
+//! silence: it is refused, unless the request says that it is to be ignored. RabbitMQ's notes on
+//! itself among the global parameters are passed over, and told in the report.
 
 use super::refusals::Refusals;
 use super::{arguments, pairs};
@@ -43,7 +45,7 @@ pub(super) struct Definitions {
     pub(super) all: Vec<Definition>,
     /// Passwords that users are to be given, by their place among all.
     pub(super) passwords: Vec<(usize, String)>,
-    /// What is said of an object and cannot be kept.
+    /// Objects of which something cannot be kept, each with a note for the report.
     pub(super) dropped: Vec<(String, String)>,
 }
 
@@ -51,7 +53,7 @@ struct Reader<'a> {
     lists: serde_json::Map<String, Value>,
     /// The virtual host that all belongs to, if the path says so.
     vhost: Option<&'a str>,
-    /// What there is no equivalent for, and how much of it.
+    /// The kinds of entry that have no equivalent, with their counts.
     left_out: BTreeMap<String, usize>,
     refusals: Refusals,
 }
@@ -132,7 +134,7 @@ pub(super) fn definitions(
     (definitions, reader.finish(ignored))
 }
 
-/// What commands define that each set something.
+/// The definitions made by commands that each set something.
 fn defined(commands: impl IntoIterator<Item = Command>) -> impl Iterator<Item = Definition> {
     let definitions = commands.into_iter().map(Definition::try_from);
     definitions.filter_map(Result::ok)
@@ -152,7 +154,8 @@ impl Definitions {
         })
     }
 
-    /// Which of all are users that are given a password. It is hashed only once nothing speaks against the import.
+    /// Which of all are users that are given a password. It is hashed only once nothing speaks
+    /// against the import.
     pub(super) fn with_password(&self) -> BTreeSet<usize> {
         let given = self.passwords.iter();
         let given = given.filter(|(_, password)| !password.is_empty());
@@ -289,7 +292,8 @@ impl Reader<'_> {
     }
 }
 
-/// What a row is about, for who looks for it in a large file: ` (queue 'orders', vhost 'shop')`. Nothing if it does not say.
+/// The names of a row's object, for finding it in a large file: ` (queue 'orders', vhost 'shop')`.
+/// Nothing if it does not say.
 fn names(list: &str, row: &Body) -> String {
     let own = match list {
         "vhosts" => "vhost",
@@ -340,7 +344,8 @@ fn named(body: &Body, key: &str) -> Result<String, Error> {
     Ok(name.to_owned())
 }
 
-/// What a row says of a virtual host. RabbitMQ says it beside the name, under `metadata`, or both.
+/// A virtual host's details in a row. RabbitMQ puts them beside the name, under `metadata`, or
+/// both.
 fn said_of_vhost(vhost: &str, body: &Body) -> Result<Vec<Definition>, Error> {
     let mut said = body.0.clone();
     if let Some(Value::Object(metadata)) = body.0.get("metadata") {

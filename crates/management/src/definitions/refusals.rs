@@ -1,6 +1,7 @@
-//! What is refused of an import: all of it, up to a bound, so that one look is enough to mend a file.
+//! An import's refusals: all of them, up to a bound, so that one look is enough to mend a file.
 //!
-//! What is refused only because it needs something that is refused itself, as a binding to a refused queue, is not told besides.
+//! A definition that is refused only because it needs something that is refused itself, as a
+//! binding to a refused queue, is not told besides.
 
 use crate::error::Error;
 use std::collections::BTreeSet;
@@ -14,7 +15,7 @@ const TOLD_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     told: Vec<String>,
-    /// What is refused, as definitions are called in texts.
+    /// The refused objects, as definitions are called in texts.
     objects: BTreeSet<String>,
 }
 

@@ -1,5 +1,5 @@
-//! What an import would do: how much of each kind is given, made and changed, which users are changed, and what of it
-//! is kept without having an effect here.
+//! The report of a dry run: how much of each kind is given, made and changed, which users are
+//! changed, and which parts are kept without having an effect here.
 
 use super::read::Definitions;
 use crate::effects::without_effect;
@@ -128,7 +128,8 @@ fn described_vhost(definition: &Definition) -> Option<&str> {
     }
 }
 
-/// What of a user changes. A password that is given is taken for a new one: it is compared with none.
+/// The fields of a user that change. A password that is given is taken for a new one: it is
+/// compared with none.
 fn changes(before: &User, after: &User, new_password: bool) -> Vec<&'static str> {
     let new_password = new_password || before.password_hash != after.password_hash;
     let password = new_password.then_some("password");

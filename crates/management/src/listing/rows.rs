@@ -1,9 +1,11 @@
 //! Rows of lists that may be long, described field by field, so that no list is ever in memory as values.
 //!
-//! Flow: what is listed ([`Rows`]) describes its items to whoever takes their fields ([`Fields`]). If they are to be sorted, that is [`Keys`] first, which keeps
-//! what they are sorted by ([`Listing::shown`]); then [`Text`] writes the rows that are shown, a page at once and a whole list while it is sent
-//! ([`Listing::written`]). A value that nobody wants is not made.
-//! Cost: a list takes memory for its items, and a sorted one for the values that it is sorted by. What takes long, sorting, is done on a thread that serves nobody.
+//! Flow: a list's source ([`Rows`]) describes its items to whoever takes their fields ([`Fields`]).
+//! If they are to be sorted, that is [`Keys`] first, which keeps what they are sorted by
+//! ([`Listing::shown`]); then [`Text`] writes the rows that are shown, a page at once and a whole
+//! list while it is sent ([`Listing::written`]). A value that nobody wants is not made.
+//! Cost: a list takes memory for its items, and a sorted one for the values that it is sorted by.
+//! Sorting takes long, so it is done on a thread that serves nobody.
 
 use super::{Chosen, Listing, compare, field, narrowed};
 use crate::CHUNK;
@@ -54,16 +56,17 @@ pub(crate) trait Fields {
     }
 }
 
-/// What is listed.
+/// The source of a list's rows.
 pub(crate) trait Rows: Send + Sync + 'static {
-    /// What a row is made of.
+    /// The item that a row is made of.
     type Item: Send + Sync + 'static;
 
     /// Describes items, [`CHUNK`] at most, without those that are gone by now.
     fn describe(&self, items: &[Self::Item], fields: &mut impl Fields);
 }
 
-/// What a path (`a.b` stands for the field `b` within `a`) asks for of a field, as a path within that; an empty one: all of it.
+/// The part of a field that a path (`a.b` stands for the field `b` within `a`) asks for, as a path
+/// within that; an empty one: all of it.
 fn within<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     let rest = path.strip_prefix(name)?;
     if rest.is_empty() {
@@ -102,7 +105,7 @@ impl Text {
         self.text.extend_from_slice(text.as_bytes());
     }
 
-    /// What is written since it was last taken.
+    /// The text written since it was last taken.
     pub(crate) fn take(&mut self) -> Vec<u8> {
         self.end_row();
         std::mem::take(&mut self.text)
@@ -161,7 +164,7 @@ impl Fields for Text {
     }
 }
 
-/// What rows are sorted by.
+/// The sort keys of rows.
 struct Keys {
     /// Paths of fields.
     paths: Vec<String>,
@@ -231,7 +234,8 @@ impl Fields for Keys {
 }
 
 impl Listing {
-    /// What is shown of these items, in its order. Those that are gone are left out if it is sorted.
+    /// The items that are shown, in the listing's order. Items that are gone are left out if it is
+    /// sorted.
     pub(crate) async fn shown<R: Rows>(
         &self,
         rows: &R,
@@ -305,7 +309,7 @@ pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     }
 }
 
-/// Whoever asked does not listen any more.
+/// The client does not listen any more.
 pub(crate) struct Gone;
 
 /// Where the pieces of an answer go that is written while it is sent.

@@ -60,7 +60,7 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
     classes(out, &links);
 }
 
-/// What went over each link by class of traffic.
+/// The traffic of each link by class.
 fn classes(out: &mut Exposition, links: &[LinkStatus]) {
     let families: [Family<ClassTraffic, u64>; 4] = [
         (

@@ -8,7 +8,7 @@ use std::fs::DirEntry;
 use std::path::Path;
 use warren_node::Node;
 
-/// What the storage has done, and what the files in the data folder take.
+/// The storage's counters, and the size of the files in the data folder.
 pub(super) async fn write(out: &mut Exposition, node: &Node) {
     let stats = node.storage_stats();
     for (name, help, value) in [
@@ -68,7 +68,7 @@ pub(super) async fn write(out: &mut Exposition, node: &Node) {
     }
 }
 
-/// What files take.
+/// The number and size of files.
 #[derive(Clone, Copy, Default)]
 struct Stored {
     files: u64,
@@ -76,7 +76,7 @@ struct Stored {
 }
 
 impl Stored {
-    /// What is in a folder (`.`) and in each folder within.
+    /// The files in a folder (`.`) and in each folder within.
     fn parts_of(folder: &Path) -> std::io::Result<BTreeMap<String, Self>> {
         let mut parts = BTreeMap::new();
         for entry in std::fs::read_dir(folder)? {

@@ -1,4 +1,5 @@
-//! What the API offers, in the form of OpenAPI 3.0: `GET /api/openapi.json`, without a login, since it tells nothing of the cluster.
+//! The API's description, in the form of OpenAPI 3.0: `GET /api/openapi.json`, without a login,
+//! since it tells nothing of the cluster.
 //!
 //! Flow: [`document`] makes it of a table of operations ([`operations`]) and of the shapes of bodies and answers ([`schemas`]). Invariant, which a test
 //! keeps: the table has exactly the router's paths and methods. Names in a path are one segment, percent-encoded.
@@ -11,7 +12,7 @@ use axum::Json;
 use operations::{Answer, OPERATIONS, Operation};
 use serde_json::{Map, Value, json};
 
-/// What `/api/openapi.json` answers.
+/// The document at `/api/openapi.json`.
 pub(crate) async fn document() -> Json<Value> {
     Json(described())
 }
@@ -58,7 +59,7 @@ fn tags() -> Value {
     names.iter().map(|name| json!({"name": name})).collect()
 }
 
-/// What holds for all methods of a path: the names in it.
+/// The part common to all methods of a path: the names in it.
 fn path_item(path: &str) -> Value {
     let names = path
         .split('/')

@@ -17,7 +17,7 @@ pub(super) struct Operation {
     pub(super) answer: Answer,
 }
 
-/// What is answered when all goes well; schemas by their names.
+/// The answer on success; schemas by their names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     /// An object.
@@ -51,7 +51,7 @@ impl Operation {
         format!("{}_{}", self.method, words.join("_"))
     }
 
-    /// What it is about: the first part of its path.
+    /// The operation's subject: the first part of its path.
     pub(super) fn tag(&self) -> &'static str {
         let path = self.path.trim_start_matches("/api/");
         path.trim_start_matches('/')

@@ -5,7 +5,7 @@
 use super::operations::{Answer, Operation};
 use serde_json::{Map, Value, json};
 
-/// What a name in a path stands for.
+/// The meaning of a name in a path.
 pub(super) fn meaning(name: &str) -> &'static str {
     match name {
         "vhost" => "A virtual host",
@@ -28,7 +28,7 @@ pub(super) fn meaning(name: &str) -> &'static str {
     }
 }
 
-/// What a name in a path looks like.
+/// The schema of a name in a path.
 pub(super) fn of_name(name: &str) -> Value {
     match name {
         "kind" => json!({"type": "string", "enum": ["q", "e"]}),
@@ -41,7 +41,7 @@ pub(super) fn of_name(name: &str) -> Value {
     }
 }
 
-/// What may stand after the question mark.
+/// An operation's query parameters.
 pub(super) fn query(operation: &Operation) -> Vec<Value> {
     let of = |name: &str, schema: Value, what: &str| json!({"name": name, "in": "query", "schema": schema, "description": what});
     let flag = |name, what| of(name, json!({"type": "boolean"}), what);
@@ -134,7 +134,7 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
     }
 }
 
-/// What `force` is for where users change.
+/// The meaning of `force` where users change.
 const LOCKS_OUT: &str = "Also if no administrator is left who can log in";
 
 /// Parameters of lists: name, type, meaning.
@@ -203,7 +203,7 @@ fn object(fields: &str) -> Value {
     json!({"type": "object", "required": required, "properties": properties})
 }
 
-/// What a list may be narrowed to by `columns`: then nothing is required.
+/// A list's row, which `columns` may narrow: so nothing is required.
 fn row(fields: &str) -> Value {
     let mut schema = object(fields);
     if let Some(schema) = schema.as_object_mut() {

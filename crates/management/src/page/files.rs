@@ -8,8 +8,8 @@ use axum::response::{IntoResponse, Response};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::LazyLock;
 
-/// Nothing inline and nothing from elsewhere. Trusted types without a policy make the browser refuse
-/// every way of turning a text into markup.
+/// Nothing inline and nothing from elsewhere. Trusted types without a policy make the browser
+/// refuse every way of turning a text into markup.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";

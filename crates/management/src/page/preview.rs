@@ -1,7 +1,8 @@
 //! `GET /api/policy-preview/{vhost}`: the queues and exchanges that a policy would match, and the
 //! policies that would win over it there.
 //!
-//! Names are copied and matched aside: a half-typed pattern may be slow, and must not hold the table.
+//! Names are copied and matched aside: a half-typed pattern may be slow, and must not hold the
+//! table.
 
 use crate::error::Error;
 use crate::extract::{Body, Names, Parameters};

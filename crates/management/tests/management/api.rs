@@ -111,7 +111,7 @@ async fn a_node_tells_its_state() {
     assert_eq!(api.try_get("nodes/node2").await.0, 404);
 }
 
-/// Whoever looks after the node sends it nobody any more as soon as it begins to stop.
+/// A load balancer sends the node no more clients as soon as it begins to stop.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stops_says_so() {
     let api = ready().await;

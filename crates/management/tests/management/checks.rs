@@ -26,7 +26,7 @@ const ALL: [&str; 17] = [
     "quorum-queues-without-elected-leaders/vhost/%2F/pattern/^q",
 ];
 
-/// Those that are answered without a login, as in RabbitMQ.
+/// The checks that are answered without a login, as in RabbitMQ.
 const OPEN: [&str; 4] = [
     "below-node-connection-limit",
     "ready-to-serve-clients",
@@ -115,7 +115,7 @@ async fn an_alarm_fails_the_checks_for_alarms() {
         ..Settings::default()
     };
     let api = ready_with(settings).await;
-    // What durable queues hold lies in the log.
+    // Messages of durable queues lie in the log.
     assert_eq!(
         api.put("queues/%2F/q", json!({"durable": false})).await,
         201

@@ -97,7 +97,8 @@ async fn exchanges() {
     assert_eq!(api.delete("exchanges/%2F/amq.direct").await, 401);
 }
 
-/// What is declared over HTTP is equivalent to what AMQP clients declare with integers of any width.
+/// A queue declared over HTTP is equivalent to one that AMQP clients declare with integers of any
+/// width.
 #[tokio::test(flavor = "multi_thread")]
 async fn queues_are_as_if_declared_over_amqp() {
     let api = ready().await;

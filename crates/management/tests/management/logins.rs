@@ -1,4 +1,4 @@
-//! Who gets in and who does not, and how long a login lasts.
+//! Logins that succeed or fail, and how long a login lasts.
 
 use crate::common::amqp::{Amqp, short};
 use crate::common::{Api, ready, ready_with};
@@ -109,7 +109,7 @@ async fn a_login_ends_with_its_user_and_its_virtual_host() {
         allow(&api, "someone").await;
         let mut amqp = Amqp::open_as(&api.node, PEER, ["someone", "right"]).await;
         assert_eq!(status(&api, "someone", "right").await, 200);
-        // What a user loses otherwise ends nothing.
+        // A user's other losses end nothing.
         let user = json!({"password": "another", "tags": ""});
         assert!(api.put("users/someone", user).await < 300);
         assert_eq!(api.delete("permissions/%2F/someone").await, 204);

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 type Operations = BTreeSet<(String, String)>;
 
-/// What the router has. It shows that only in its form for debugging: paths under numbers, and for each number the methods that it tells to who uses another.
+/// The router's operations. It shows them only in its form for debugging: paths under numbers, and
+/// for each number the methods that it tells to a client that uses another.
 fn routed(router: &axum::Router) -> Operations {
     let shown = format!("{router:?}");
     let (shown, _) = shown.split_once(", fallback_router: ").unwrap();

@@ -1,4 +1,4 @@
-//! What a user may publish, with all that decides it changed over HTTP.
+//! A user's right to publish, with all that decides it changed over HTTP.
 
 use crate::common::amqp::{Amqp, short};
 use crate::common::ready;

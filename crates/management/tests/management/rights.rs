@@ -1,5 +1,5 @@
-//! Who may do what: every route, for users of every tag, with and without permissions in the
-//! virtual host. Rights are RabbitMQ's (4.3), and stand here as they were read there.
+//! Access rights: every route, for users of every tag, with and without permissions in the virtual
+//! host. Rights are RabbitMQ's (4.3), and stand here as they were read there.
 
 use crate::common::amqp::Amqp;
 use crate::common::{Api, ready};
@@ -14,10 +14,10 @@ const INSIDE: [&str; 4] = ["management", "policymaker", "monitoring", "administr
 /// The virtual host that nobody has permissions in but `guest`, and the one that everybody has.
 const VHOSTS: [&str; 2] = ["closed", "open"];
 
-/// What users with tags of [`INSIDE`] meet in the two [`VHOSTS`]: `+` they may, `-` they may not
-/// (401), `?` there is no such virtual host (404).
+/// The outcomes for users with tags of [`INSIDE`] in the two [`VHOSTS`]: `+` they may, `-` they may
+/// not (401), `?` there is no such virtual host (404).
 const RIGHTS: [([&str; 4], &str); 10] = [
-    // Whoever may use the API.
+    // Any user of the API.
     (
         ["++", "++", "++", "++"],
         "get overview, get cluster-name, get extensions, get feature-flags, get deprecated-features, get deprecated-features/used, get whoami,
@@ -31,7 +31,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get exchanges, get queues, get queues/detailed, get bindings, get policies, get operator-policies, get vhost-limits,
         get routing/digest, get routing/explain, get history, get session, post session, delete session",
     ),
-    // Who sees how the cluster does, and what others do in it.
+    // Users who see how the cluster does, and what others do in it.
     (
         ["--", "--", "++", "++"],
         "get nodes, get nodes/{node}, get nodes/{node}/memory, get nodes/{node}/memory/relative,
@@ -39,19 +39,19 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get connections/{name}, get connections/{name}/channels, get channels/{name}, get connections/username/{user}, get users/{user}/connections,
         get cluster, get ring, get ring/plan, get routing/diff, get ring/what-if/{node}",
     ),
-    // Who makes policies.
+    // Policymakers.
     (
         ["--", "++", "--", "++"],
         "get global-parameters, get global-parameters/{name}, put global-parameters/{name}, delete global-parameters/{name},
         get parameters, get parameters/{component}",
     ),
-    // Who makes policies in the virtual host.
+    // Policymakers in the virtual host.
     (
         ["--", "?+", "--", "++"],
         "put policies/{vhost}/{name}, delete policies/{vhost}/{name}, get parameters/{component}/{vhost}, get policy-preview/{vhost},
         get parameters/{component}/{vhost}/{name}, put parameters/{component}/{vhost}/{name}, delete parameters/{component}/{vhost}/{name}",
     ),
-    // Who may enter the virtual host.
+    // Users who may enter the virtual host.
     (
         ["?+", "?+", "?+", "++"],
         "get vhosts/{vhost}/connections, get vhosts/{vhost}/channels, get exchanges/{vhost}, get exchanges/{vhost}/{exchange},
@@ -112,7 +112,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
 /// Of [`RIGHTS`], those of everybody.
 const OPEN: usize = 9;
 
-/// What both virtual hosts have, and somebody whom requests are about.
+/// Makes the objects of both virtual hosts, and a user whom requests are about.
 async fn prepare(guest: &Api) {
     let all = json!({"configure": "", "write": "", "read": ""});
     guest
@@ -168,7 +168,7 @@ fn filled(path: &str, vhost: &str) -> String {
     path
 }
 
-/// What somebody meets.
+/// The outcome of a user's request.
 async fn met(who: &Api, method: &Method, path: &str, vhost: &str) -> char {
     // Enough for every route whose permissions are looked at after its body.
     let body = json!({
@@ -315,7 +315,8 @@ async fn lists_have_what_one_may_enter() {
     assert_eq!(names(&both.get("vhosts").await), ["/", "closed", "open"]);
     assert_eq!(both.get("vhost-limits").await.as_array().unwrap().len(), 2);
     assert_eq!(both.get("overview").await["object_totals"]["queues"], 2);
-    // What it may not enter is for it as if it were not there, to the length of the answer.
+    // A virtual host that it may not enter looks to it as if it were not there, to the length of
+    // the answer.
     for (method, path) in [
         (Method::GET, "queues/{vhost}"),
         (Method::PUT, "policies/{vhost}/p"),

@@ -203,7 +203,7 @@ async fn one_virtual_host_can_be_copied_into_another() {
     );
 }
 
-/// What would fail at the end is found before the beginning.
+/// A definition that would fail at the end is found before the beginning.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_imported_of_what_cannot_all_be() {
     let api = ready().await;
@@ -256,7 +256,7 @@ async fn nothing_is_imported_of_what_cannot_all_be() {
     assert_eq!(import(&api, "definitions", &whole).await.0, 204);
 }
 
-/// As in RabbitMQ, whose exports have such things. What is not the broker's own is named.
+/// As in RabbitMQ, whose exports have such things. Each is named, unless it is the broker's own.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_would_harm_nobody_is_passed_over() {
     let api = ready().await;
@@ -380,7 +380,7 @@ async fn what_has_no_equivalent_is_not_dropped_in_silence() {
     assert_eq!(api.get("queues/%2F/q").await["name"], "q");
 }
 
-/// As in RabbitMQ. What a cluster notes of itself stays with it, which is told.
+/// As in RabbitMQ. A cluster's notes on itself stay with it, which is told.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clusters_name_comes_with_its_definitions() {
     let api = ready().await;

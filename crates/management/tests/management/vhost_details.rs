@@ -1,4 +1,4 @@
-//! What is said of virtual hosts over HTTP, against a real node.
+//! Details of virtual hosts over HTTP, against a real node.
 
 use crate::common::ready;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ async fn what_is_said_of_a_vhost_is_shown_and_changed() {
     for key in ["description", "tags", "default_queue_type"] {
         assert_eq!(vhost[key], metadata[key], "{key}");
     }
-    // What is not named stays.
+    // Fields that are not named stay.
     assert_eq!(api.put("vhosts/v", json!({})).await, 204);
     assert_eq!(api.get("vhosts/v").await["metadata"], metadata);
     let other = json!({"description": "Stock", "default_queue_type": "undefined"});
@@ -108,7 +108,7 @@ async fn a_protected_vhost_is_not_deleted() {
     assert_eq!(vhost["protected_from_deletion"], true);
     assert_eq!(vhost["metadata"]["protected_from_deletion"], true);
     assert_eq!(api.get("parameters").await, json!([]), "it is none to see");
-    // What is not named stays.
+    // Fields that are not named stay.
     let said = json!({"description": "Orders"});
     assert_eq!(api.put("vhosts/v", said).await, 204);
     assert_eq!(api.delete("vhosts/v").await, 412);

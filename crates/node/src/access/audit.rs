@@ -1,8 +1,10 @@
 //! The audit log: who logged in, connected and changed what, from where, and what came of it; what permissions refuse is among it.
 //!
-//! Records are tracing events of the target [`TARGET`]; a server writes those as JSON lines. Without a subscriber for them they cost a look at a flag. Nodes that
-//! come and go are in that of the metadata group's leader of the time. What else the broker does by itself (queues that are deleted with their connection or last consumer) is nobody's
-//! deed and is not in it. Secrets are not either.
+//! Records are tracing events of the target [`TARGET`]; a server writes those as JSON lines.
+//! Without a subscriber for them they cost a look at a flag. Nodes that come and go are in that of
+//! the metadata group's leader of the time. Anything else that the broker does by itself (queues
+//! that are deleted with their connection or last consumer) is nobody's deed and is not in it.
+//! Secrets are not either.
 
 use crate::spans;
 use std::collections::BTreeMap;
@@ -15,27 +17,28 @@ use warren_routing::Table;
 /// The target of the events.
 pub const TARGET: &str = "audit";
 
-/// Who does something.
+/// The actor of a deed.
 #[derive(Clone, Debug, Default)]
 pub struct Who {
     /// The user.
     pub user: String,
     /// The address that it comes from.
     pub peer: String,
-    /// The protocol that it speaks: `amqp` or `http`; `local` on the node's own machine, where `user` is the system's.
+    /// The protocol that it speaks: `amqp` or `http`; `local` on the node's own machine, where
+    /// `user` is the system's.
     pub via: &'static str,
 }
 
 /// A change that somebody asks for.
 #[derive(Debug, PartialEq, Eq)]
 struct Deed {
-    /// What is done, as `queue.declare`.
+    /// The action, as `queue.declare`.
     action: &'static str,
     /// The virtual host that it is done in; empty where there is none.
     vhost: String,
-    /// What it is done to.
+    /// The object of the action.
     object: String,
-    /// What else there is to say.
+    /// Further details.
     detail: String,
 }
 
@@ -80,7 +83,8 @@ pub(crate) fn queue_write_denied(who: &Who, vhost: &str, exchange: &str, queue: 
     );
 }
 
-/// Somebody asks for what it may not do, so that nothing is proposed. `action` is as [`crate::Node::propose_for`] would record it, or, of a request to the HTTP API, its method;
+/// Somebody asks for what it may not do, so that nothing is proposed. `action` is as
+/// [`crate::Node::propose_for`] would record it, or, of a request to the HTTP API, its method;
 /// `object` what it is about.
 pub fn change_refused(who: &Who, action: &str, vhost: &str, object: &str, reason: &str) {
     let Who { user, peer, via } = who;
@@ -188,7 +192,7 @@ impl Deed {
         })
     }
 
-    /// What a command does; none for what nobody asks for.
+    /// The deed of a command; none for a command that nobody asks for.
     fn of(command: &Command) -> Option<Self> {
         let nothing = String::new;
         match command {

@@ -1,6 +1,7 @@
 //! Passwords: Argon2id for our own hashes, and RabbitMQ's salted ones, so that its exports can be taken over as they are.
 //!
-//! Argon2id costs tens of milliseconds and 19 MiB, so nothing here is called with it where tasks run: see [`crate::access::logins`].
+//! Argon2id costs tens of milliseconds and 19 MiB, so nothing here is called with it where tasks
+//! run: see [`crate::access::logins`].
 
 use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -12,10 +13,11 @@ use warren_model::command::PasswordHashing;
 pub(crate) const SALT_LEN: usize = 16;
 const SHORT_SALT: usize = 4;
 
-/// What OWASP recommends at the least.
+/// The minimum that OWASP recommends.
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
-/// What a hash from elsewhere may cost at the most: a login must not take the machine's memory, nor seconds.
+/// The highest cost of a hash from elsewhere: a login must not take the machine's memory, nor
+/// seconds.
 const MEMORY_KIB_MAX: u32 = 256 * 1024;
 const PASSES_MAX: u32 = 16;
 const LANES_MAX: u32 = 16;
@@ -105,7 +107,7 @@ pub(crate) fn hash_in_vain(password: &[u8]) {
 /// Checks that a text is an Argon2id hash that a login can be checked against at a reasonable cost.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The reason why it is invalid.
 pub fn check_argon2id(text: &str) -> Result<(), String> {
     let hash = PasswordHash::new(text).map_err(|error| format!("it is no PHC string: {error}"))?;
     if hash.algorithm != Algorithm::Argon2id.ident() {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What was told is not told again within this time.
+/// A denial that was told is not told again within this time.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// So many are told in that time.
 const KNOWN_MAX: usize = 1024;
@@ -19,7 +19,7 @@ const KNOWN_MAX: usize = 1024;
 /// User, virtual host, exchange, queue.
 type Denied = (String, String, String, String);
 
-/// What a node keeps of them.
+/// A node's record of denials.
 #[derive(Debug, Default)]
 pub(crate) struct Denials {
     total: AtomicU64,

@@ -52,7 +52,7 @@ impl Used {
     }
 }
 
-/// What is in use on this node and on others.
+/// The usage on this node and on others.
 #[derive(Debug, Default)]
 pub(crate) struct InUse {
     counts: Mutex<Counts>,
@@ -174,7 +174,7 @@ impl InUse {
         }
     }
 
-    /// What another node says of itself; `None`: it is not linked any more.
+    /// Another node's report of its usage; `None`: it is not linked any more.
     pub(crate) fn heard(&self, from: NodeId, usage: Option<Usage>) {
         let others = &mut self.counts.lock().others;
         match usage {
@@ -296,7 +296,7 @@ mod tests {
         in_use.close(open(bounds(Some(4), Some(4))).unwrap().unwrap());
         in_use.heard(NodeId(2), None);
         assert!(open(bounds(Some(0), None)).is_err(), "0 allows none");
-        // Whoever may not enter is told of the limit first, and is not counted.
+        // A user who may not enter is told of the limit first, and is not counted.
         assert!(in_use.open("v", "u", bounds(Some(1), None), false).is_err());
         assert!(in_use.open("v", "u", two, false).unwrap().is_none());
         in_use.close(second);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
-/// What clients log in over.
+/// The protocol that clients log in over.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum LoginOver {
     /// AMQP 0-9-1.
@@ -34,9 +34,9 @@ impl LoginOver {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoginCount {
-    /// Those that succeeded.
+    /// Logins that succeeded.
     pub succeeded: u64,
-    /// Those that were refused.
+    /// Logins that were refused.
     pub failed: u64,
 }
 
@@ -55,7 +55,7 @@ impl LoginCounts {
         }
     }
 
-    /// What was counted, by RabbitMQ's names of the protocols.
+    /// The counts, by RabbitMQ's names of the protocols.
     pub(crate) fn told(&self) -> BTreeMap<String, LoginCount> {
         let all = self.0.lock();
         let named = all.iter().map(|(over, count)| (over.name().into(), *count));

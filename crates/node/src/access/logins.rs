@@ -1,15 +1,16 @@
 //! Logins: who may log in from where, with a password that is checked where that does not hold anybody up.
 //!
-//! Flow: [`crate::AccessControl::begin_login`] lets in who was right a moment ago; everybody else goes on to
-//! [`crate::AccessControl::check_login`], and waits for one of a few places where passwords are hashed, on threads
-//! of their own, so that logins take no more than a part of the machine.
+//! Flow: [`crate::AccessControl::begin_login`] lets in a login that was right a moment ago;
+//! everybody else goes on to [`crate::AccessControl::check_login`], and waits for one of a few
+//! places where passwords are hashed, on threads of their own, so that logins take no more than a
+//! part of the machine.
 //! Invariants:
 //! - A right password gets in, whatever else came from its address or in its user's name. Nothing
 //!   is refused unseen.
 //! - Guessing is slow: it takes turns at those places, behind everybody with fewer wrong logins of
-//!   late ([`crate::access::wrong_logins`]), and wrong passwords beyond so many a minute are answered
-//!   [`LATE`]. Where those come from, the places are the only way in, also for logins that are
-//!   remembered: else whoever gets no answer at once could try the next.
+//!   late ([`crate::access::wrong_logins`]), and wrong passwords beyond so many a minute are
+//!   answered [`LATE`]. Where those come from, the places are the only way in, also for logins that
+//!   are remembered: else whoever gets no answer at once could try the next.
 //! - Neither what is answered nor when tells whether there is a user: where there is no password to
 //!   check, as much work is done for nothing.
 //! - Logins are remembered for a short time, since HTTP's basic authentication sends the password
@@ -38,7 +39,7 @@ const LATE: Duration = Duration::from_secs(1);
 /// Characters of an unknown user's name that the log shows.
 const NAME_SHOWN: usize = 255;
 
-/// What is known of logins.
+/// Remembered logins and recent failures.
 pub(crate) struct Logins {
     /// Places for password hashing.
     places: Arc<Turns>,
@@ -52,9 +53,9 @@ pub(crate) struct Logins {
 #[derive(Default)]
 struct Remembered(Mutex<HashMap<[u8; 32], Instant>>);
 
-/// What has become of a login at once.
+/// The immediate outcome of a login.
 pub(crate) enum Begun {
-    /// It is settled.
+    /// It is decided.
     Done(Result<(), String>),
     /// The password has to be checked with [`crate::AccessControl::check_login`].
     Check(Check),
@@ -69,7 +70,7 @@ pub(crate) struct Check {
     source: Source,
 }
 
-/// What a password is compared with.
+/// The value that a password is compared with.
 #[derive(Clone)]
 enum Expected {
     /// The user's stored hash.
@@ -127,7 +128,7 @@ impl Remembered {
             logins.retain(|_, until| now < *until);
         }
         if logins.len() >= REMEMBERED_MAX {
-            // Whoever is forgotten is checked again.
+            // A forgotten login is checked again.
             logins.clear();
         }
         logins.insert(entry, now + REMEMBERED);
@@ -155,7 +156,7 @@ impl Logins {
         hasher.finalize().into()
     }
 
-    /// What is remembered of a login.
+    /// The remembered verdict on a login.
     fn known(&self, entry: &[u8; 32], now: Instant) -> Option<bool> {
         if self.right.has(entry, now) {
             return Some(true);
@@ -230,7 +231,7 @@ impl AccessControl<'_> {
         let (hashing, hash) = {
             let table = self.node.metadata().table().read();
             let Some(record) = table.user(name) else {
-                // What somebody makes up must not fill the log.
+                // A made-up name must not fill the log.
                 let shown: String = name.chars().take(NAME_SHOWN).collect();
                 return Expected::Nothing(format!("there is no user '{shown}'"));
             };

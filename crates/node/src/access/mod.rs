@@ -1,4 +1,4 @@
-//! Who may come in and do what, and the record of what they did.
+//! Logins, permissions and limits, and the record of what users did.
 //!
 //! Flow: [`logins`] checks a password, [`limits`] admits the connection, [`permissions`] decides on
 //! each resource, and [`audit`] writes all of it down.

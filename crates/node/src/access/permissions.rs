@@ -1,4 +1,5 @@
-//! What a user may do with a resource: RabbitMQ's three regular expressions over names, compiled once and checked against the table's current text.
+//! A user's permissions on a resource: RabbitMQ's three regular expressions over names, compiled
+//! once and checked against the table's current text.
 //!
 //! Cost: a check is a map look-up, a string comparison and a match; the publish path asks once a remembered route.
 
@@ -13,7 +14,7 @@ use warren_routing::{
     check_queue_declared,
 };
 
-/// What is done.
+/// The kind of access.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
     /// Declare, delete.
@@ -259,7 +260,7 @@ impl Permissions {
                 pattern: None,
             });
         if compiled.text != text {
-            // What a name stands for is text, whatever it looks like.
+            // A placeholder's value is text, whatever it looks like.
             let expanded = text
                 .replace("{username}", &regex::escape(user))
                 .replace("{vhost}", &regex::escape(vhost));

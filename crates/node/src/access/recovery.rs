@@ -1,7 +1,8 @@
-//! The way back in when nobody can log in: whoever has a node's machine makes an administrator through it.
+//! The way back in when nobody can log in: whoever has a node's machine makes an administrator
+//! through it.
 //!
-//! Users belong to the whole cluster, so it is a change like any other, and needs a majority. Who may ask is the
-//! caller's business: see the server's local socket.
+//! Users belong to the whole cluster, so it is a change like any other, and needs a majority. The
+//! caller decides who may ask: see the server's local socket.
 
 use crate::access::AccessControl;
 use crate::access::audit::Who;
@@ -15,8 +16,8 @@ const NAME_BYTES_MAX: usize = 255;
 const ADMINISTRATOR: &str = "administrator";
 
 impl AccessControl<'_> {
-    /// Gives a user this password and makes it an administrator; one that is not there is made. Returns what there is
-    /// to know, or why nothing has changed.
+    /// Gives a user this password and makes it an administrator; one that is not there is made.
+    /// Returns what there is to know, or why nothing has changed.
     pub async fn recover_administrator(
         self,
         name: &str,

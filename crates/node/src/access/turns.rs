@@ -1,7 +1,7 @@
 //! Turns at something that only a few can do at a time: whoever has the lowest rank is next, and of
 //! equals who has waited longest.
 //!
-//! Who does not wait any longer is passed over. A turn ends when it is dropped, wherever that
+//! A waiter that has given up is passed over. A turn ends when it is dropped, wherever that
 //! happens.
 
 use parking_lot::Mutex;

@@ -3,8 +3,8 @@
 //!
 //! Counts fade: while as many come each minute, a count is how many that is. Every login whose
 //! password has to be checked counts, until it is found right: so a flood is known for one before
-//! its first check has ended. Nobody is refused for a count; [`crate::access::logins`] has what follows
-//! from it. Memory is bounded: when there are too many counts, those that are lowest go.
+//! its first check has ended. Nobody is refused for a count; [`crate::access::logins`] has what
+//! follows from it. Memory is bounded: when there are too many counts, those that are lowest go.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const COUNTS_MAX: usize = 30_000;
-/// What a user's own wrong logins weigh beside all others from the same address.
+/// The weight of a user's own wrong logins beside all others from the same address.
 const OWN_WEIGHT: f64 = 8.0;
 
 /// Where a login comes from, and as whom: names are kept as hashes, however long they are.
@@ -75,8 +75,8 @@ impl WrongLogins {
         a_minute > 0 && address.max(user) >= f64::from(a_minute)
     }
 
-    /// By this logins wait for each other: lower ones go first. Whoever has had few wrong ones
-    /// passes those of a flood, also from the same address as another user.
+    /// By this logins wait for each other: lower ones go first. A user with few wrong ones passes
+    /// the logins of a flood, also from the same address as another user.
     pub(crate) fn rank(&self, source: Source, now: Instant) -> u64 {
         let counts = self.counts.lock();
         let [address, _, both] = source.parts().map(|part| left(&counts, part, now));

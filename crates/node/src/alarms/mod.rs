@@ -1,7 +1,7 @@
 //! Alarms: while any node of the cluster is low on memory or disk, publishers are blocked on every node.
 //!
-//! Flow: a node notices its own state ([`watermarks`]), tells its sessions and all linked nodes, and tells a node that
-//! is linked anew. What a peer has said counts while it is linked.
+//! Flow: a node notices its own state ([`watermarks`]), tells its sessions and all linked nodes,
+//! and tells a node that is linked anew. A peer's report counts while it is linked.
 //! Cost: whether there is any alarm is one load.
 
 pub(crate) mod watermarks;
@@ -38,7 +38,7 @@ impl fmt::Debug for FreeDisk {
     }
 }
 
-/// What a node is low on.
+/// The resources that a node is low on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Low {
     /// Its queues hold more in memory than they may.
@@ -112,7 +112,7 @@ impl Alarms<'_> {
         self.node.alarm_state.state.lock().reason()
     }
 
-    /// What this node itself is low on.
+    /// The resources that this node itself is low on.
     pub fn low(self) -> Low {
         self.node.alarm_state.state.lock().own
     }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::ops::Sub;
 use tokio::time::Instant;
 
-/// What is counted.
+/// The kinds of event that are counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Churned {
     ConnectionOpened,

@@ -17,7 +17,7 @@ pub(crate) struct Histogram {
     sum_micros: AtomicU64,
 }
 
-/// What a histogram shows.
+/// A histogram's reading.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Latency {
     /// Upper bounds in seconds, and how many took at most as long.

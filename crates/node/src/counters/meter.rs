@@ -92,7 +92,7 @@ impl<T: Copy + Default + Sub<Output = T>> Meter<T> {
         due
     }
 
-    /// What came lately, and in how long.
+    /// The recent counts, and the time that they cover.
     pub(crate) fn recent(&mut self, at: Instant) -> (T, Duration) {
         self.tick(at);
         let (since, counts) = self.before;

@@ -38,7 +38,8 @@ impl Counters {
         }
     }
 
-    /// The time that its clients' changes of the table took, and the entries of the shards it leads.
+    /// The time that its clients' changes of the table took, and the entries of the shards it
+    /// leads.
     pub fn commit_latency(&self) -> (Latency, Latency) {
         (self.commits.metadata.read(), self.commits.shards.read())
     }

@@ -13,10 +13,10 @@ use warren_model::{Level, QueueId, ShardId};
 use warren_queue::Counts;
 use warren_queue::numbers::{Details, Flow, Stats};
 
-/// What a lane says of one of its queues.
+/// A lane's report on one of its queues.
 pub(crate) type Counted = (QueueId, Counts, QueueStats);
 
-/// What a lane, or a whole node, says of its queues.
+/// The report of a lane, or of a whole node, on its queues.
 #[derive(Debug, Default)]
 pub(crate) struct Told {
     /// Shards that are led there. Of the queues of others nothing is said, whatever they hold.

@@ -115,7 +115,7 @@ fn stats(account: &Account) -> MessageStats {
     .collect()
 }
 
-/// What a session has published to an exchange.
+/// A session's publishes to an exchange.
 #[derive(Debug)]
 struct Passed {
     account: Arc<Account>,
@@ -123,7 +123,7 @@ struct Passed {
     since: Through,
 }
 
-/// What a session has published to exchanges.
+/// A session's publishes to exchanges.
 #[derive(Debug, Default)]
 pub(crate) struct Passing {
     exchanges: Vec<Passed>,

@@ -1,4 +1,4 @@
-//! Who leads which shard, as this node has heard.
+//! The leader of each shard, as this node has heard.
 //!
 //! Flow: a lane that comes to lead a shard announces it to this node and to all that are linked; each node notes it and tells its sessions, which send again
 //! what has no outcome yet, and attach their consumers again, saying what they hold. When all of a node's sessions have done so, the node says so to the

@@ -1,4 +1,5 @@
-//! Who owns what by the ring: places of non-replicated queues, and the preferred leaders of shards. Who leads a shard now stands in [`crate::directory::leaders`].
+//! Ownership by the ring: places of non-replicated queues, and the preferred leaders of shards. A
+//! shard's current leader stands in [`crate::directory::leaders`].
 
 use std::sync::Arc;
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
@@ -90,8 +91,9 @@ fn ring_of(table: &Table) -> Ring {
     }))
 }
 
-/// Who should lead a shard that is placed: the replica that it was given to, else the first one, of those that are up and not drained, or, if all are, of
-/// those that are up. A node without a replica cannot lead, whatever it was given.
+/// The node that should lead a shard that is placed: the replica that it was given to, else the
+/// first one, of those that are up and not drained, or, if all are, of those that are up. A node
+/// without a replica cannot lead, whatever it was given.
 pub(crate) fn preferred_leader(table: &Table, shard: ShardId) -> Option<NodeId> {
     let is_up = |node| table.node(node).is_some_and(|known| known.up);
     leader_among(table, shard, is_up)

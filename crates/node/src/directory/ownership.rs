@@ -1,4 +1,4 @@
-//! What the HTTP API asks of a node beyond its table: who owns what, and where a new queue goes.
+//! The HTTP API's questions to a node beyond its table: who owns what, and where a new queue goes.
 
 use crate::directory::owners::Owners;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use warren_model::command::Place;
 use warren_model::{NodeId, ShardId};
 use warren_placement::shard_of;
 
-/// Who owns what in one epoch of the ring.
+/// The owners of queues and shards in one epoch of the ring.
 #[derive(Clone, Debug)]
 pub struct Ownership {
     pub(crate) owners: Arc<Owners>,

@@ -1,7 +1,8 @@
 //! The part of a lane that keeps its shards' states: checkpoints, views for other nodes, and what may go from the log.
 //!
-//! Flow: when enough was applied ([`Lane::reclaim`]), messages of the oldest entries are moved to the store if the log has grown long, and the shard's group
-//! is told what it may purge; it asks for a checkpoint first. Only what has changed is written.
+//! Flow: when enough was applied ([`Lane::reclaim`]), messages of the oldest entries are moved to
+//! the store if the log has grown long, and the shard's group is told what it may purge; it asks
+//! for a checkpoint first. Only what has changed is written.
 //! Cost: a short-lived message is never written here: its entry is purged when it is gone.
 
 use super::{Lane, Realm};
@@ -168,7 +169,7 @@ impl Lane {
         let _ = done.send(store.write_spaces(batches));
     }
 
-    /// What was staged is the state from now on.
+    /// Makes the staged view the current state.
     pub(super) fn install(&mut self, shard: ShardId, position: &[u8], done: Done) {
         let store = self.store();
         let Some(hosted) = self
@@ -244,7 +245,7 @@ fn sync_then(
 ) {
     match written {
         Ok(()) => node.in_background(move || drop(done.send(store.sync()))),
-        // Whoever asked has gone, or stops the group.
+        // The requester has gone, or stops the group.
         Err(error) => drop(done.send(Err(error))),
     }
 }
@@ -287,7 +288,7 @@ impl Hosted {
         (bytes <= log_bytes_max.saturating_mul(LAG_LOGS).max(state)).then_some(least)
     }
 
-    /// What has changed since the last checkpoint, for the spaces of state and of messages.
+    /// The changes since the last checkpoint, for the spaces of state and of messages.
     fn changes(&mut self, shard: ShardId, position: &[u8]) -> (Vec<Write>, Vec<Write>) {
         let generation = self.generation;
         let may_delete = !self.is_viewed();

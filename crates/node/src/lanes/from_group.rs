@@ -24,7 +24,7 @@ pub(crate) async fn open_replica(
         Some((hosted, position)) => (hosted, Some(position)),
         None => (Hosted::default(), None),
     };
-    // What an earlier process was sent of a view and did not install.
+    // Deletes the parts of a view that an earlier process received and did not install.
     store
         .write_spaces(state_keys::delete_generation(shard, hosted.generation + 1))
         .map_err(of_storage)?;

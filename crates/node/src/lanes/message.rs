@@ -1,4 +1,4 @@
-//! What a lane is sent.
+//! Messages to a lane.
 
 use super::{Hosted, Realm};
 use crate::counters::queue_rows::Told;
@@ -39,13 +39,14 @@ pub(crate) enum LaneMessage {
     Revise,
     /// The table has what a message was put aside for, or that has waited for long enough.
     CaughtUp,
-    /// This incarnation of this node was counted out: its sessions and its queues in memory are gone.
+    /// This incarnation of this node was counted out: its sessions and its queues in memory are
+    /// gone.
     Reset(Incarnation),
     /// Numbers of these queues; of all that are served here if none are named.
     Counts(Option<Vec<QueueId>>, oneshot::Sender<Told>),
 }
 
-/// What a lane is told of one shard.
+/// A message to a lane about one shard.
 pub(crate) enum ShardMessage {
     /// The group runs here: this is the state that was kept.
     Opened(Box<Hosted>),
@@ -66,7 +67,7 @@ pub(crate) enum ShardMessage {
         first: bool,
         done: oneshot::Sender<Result<(), StorageError>>,
     },
-    /// What was staged replaces the state.
+    /// The staged view replaces the state.
     Install(Bytes, oneshot::Sender<Result<(), StorageError>>),
     /// This node is no replica any more: the state goes.
     Forget(oneshot::Sender<Result<(), StorageError>>),

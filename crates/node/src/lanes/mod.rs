@@ -1,11 +1,11 @@
 //! Lanes: the tasks that own this node's queues, so that queues need no locks.
 //!
-//! A lane is the I/O around [`Leader`]s: one for its queues that are not replicated, and one for each
-//! of its shards that this node leads. A turn takes the messages that have come, gives each to its
-//! leader, and carries out what they ask for. Then the lane sleeps until the next message, or the
-//! moment that a leader has named.
-//! Invariant: nothing waits inside a turn. A message about a queue that the table does not have
-//! yet is put aside ([`early`]); any other queue that the table lacks is deleted.
+//! A lane is the I/O around [`Leader`]s: one for its queues that are not replicated, and one for
+//! each of its shards that this node leads. A turn takes the messages that have come, gives each to
+//! its leader, and carries out what they ask for. Then the lane sleeps until the next message, or
+//! the moment that a leader has named.
+//! Invariant: nothing waits inside a turn. A message about a queue that the table does not have yet
+//! is put aside ([`early`]); any other queue that the table lacks is deleted.
 
 mod checkpoints;
 mod dead_letters;

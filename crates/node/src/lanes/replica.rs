@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use warren_model::QueueId;
 use warren_queue::shard::Shard;
 
-/// What an entry costs beside its payload, in its frame and in the indexes that point to it: a log of small entries is as long as it is costly.
+/// An entry's cost beside its payload, in its frame and in the indexes that point to it: a log of
+/// small entries is as long as it is costly.
 const ENTRY_COST: u32 = 256;
 /// Bytes of entries whose payloads are kept for queues that are a little behind.
 const RECENT_BYTES: usize = 4 << 20;
@@ -37,7 +38,8 @@ impl Hosted {
     pub(crate) fn applied_entry(&mut self, index: u64, payload: &Bytes) {
         self.recent.push(index, payload);
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-        // Settled messages are freed by a checkpoint only, however small the entries that settle them.
+        // Settled messages are freed by a checkpoint only, however small the entries that settle
+        // them.
         self.bytes_since_checkpoint += u64::from(bytes) + self.state.take_settled_bytes();
         let bytes = bytes.saturating_add(ENTRY_COST);
         self.log_bytes += u64::from(bytes);

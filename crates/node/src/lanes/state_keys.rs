@@ -8,9 +8,11 @@
 //! shard (2) 'g' generation (4) 'r'      -> refusals, if there are any: from level 3 on
 //! shard (2) 'g' generation (4) 'q' queue (8) -> the queue's index
 //! ```
-//! in [`Space::Message`]: `shard (2) generation (4) queue (8) position (8) -> record [arrival]`. A view has the same without shard and generation:
-//! `'a' -> applied`, `'s'`, `'r'`, `'q' queue`, `'m' queue position`.
-//! Invariant: the current generation changes in the same write that completes a state: an interrupted transfer leaves nothing that is read.
+//! in [`Space::Message`]: `shard (2) generation (4) queue (8) position (8) -> record [arrival]`. A
+//! view has the same without shard and generation: `'a' -> applied`, `'s'`, `'r'`, `'q' queue`,
+//! `'m' queue position`.
+//! Invariant: the current generation changes in the same write that completes a state: an
+//! interrupted transfer leaves nothing that is read.
 
 use crate::lanes::Hosted;
 use bytes::Bytes;

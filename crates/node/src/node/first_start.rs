@@ -1,4 +1,4 @@
-//! What a node is told by its storage, and what it makes at its first start.
+//! The identity that a node reads from its storage, and its set-up at its first start.
 
 use super::NodeError;
 use crate::access::credentials::{draw_salt, hash_password};

@@ -32,7 +32,7 @@ pub(crate) enum Inquiry {
         detail: Detail,
     },
     Node,
-    /// What was published to exchanges: to all that come after one, in order, or to one.
+    /// Publish counts of exchanges: of all that come after one, in order, or of one.
     Exchanges {
         #[serde(default)]
         after: Option<(String, String)>,
@@ -63,7 +63,7 @@ pub(crate) enum Inquiry {
     Lags {
         shard: u16,
     },
-    /// What is in virtual hosts.
+    /// The totals of virtual hosts.
     Vhosts,
     /// The routing table's digest.
     Digest,
@@ -73,7 +73,7 @@ pub(crate) enum Inquiry {
     Hashes {
         buckets: BTreeSet<u16>,
     },
-    /// What records say, by their hashes.
+    /// Descriptions of records, by their hashes.
     Describe {
         hashes: BTreeSet<u64>,
     },
@@ -99,7 +99,7 @@ pub enum Detail {
 /// A ticket's name among nodes. The key cannot be derived from it.
 pub(crate) type TicketId = [u8; 32];
 
-/// What nodes have said, and those that did not answer.
+/// The answers of nodes, and the nodes that did not answer.
 #[derive(Clone, Debug)]
 pub struct Observed<T> {
     /// By node.
@@ -109,7 +109,7 @@ pub struct Observed<T> {
 }
 
 impl<T> Observed<T> {
-    /// What a node has said, if it has answered.
+    /// A node's answer, if it gave one.
     pub fn of(&self, node: NodeId) -> Option<&T> {
         let mut all = self.answers.iter();
         all.find(|(id, _)| *id == node).map(|(_, said)| said)

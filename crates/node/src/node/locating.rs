@@ -22,7 +22,7 @@ impl Node {
         self.owners(&self.metadata().table().read())
     }
 
-    /// Who serves a queue now, as far as is known here.
+    /// The lane that serves a queue now, as far as is known here.
     pub(crate) fn owner_of(&self, queue: QueueRef) -> Option<Address> {
         match queue.place {
             Place::Shard(shard) => self.address_of_shard(shard),
@@ -41,7 +41,7 @@ impl Node {
         })
     }
 
-    /// Who owns what by `table`, which the caller has locked for reading.
+    /// The owners of queues and shards by `table`, which the caller has locked for reading.
     pub fn ownership(&self, table: &Table) -> Ownership {
         let owners = self.owners(table);
         let leaders = (0..owners.shards())

@@ -38,8 +38,8 @@ const LINK_VERSION: u32 = 2;
 impl Node {
     /// Starts a node. Links and consensus run on the calling runtime, which should have little else to do, so that heartbeats and leases are
     /// kept under load; queues run on `work`, as should [`Node::serve`].
-    // Boxed, as is what starts and stops the parts of a node: else each crate that awaits it compiles all
-    // that it awaits once more, consensus and links included.
+    // Boxed, as is what starts and stops the parts of a node: else each crate that awaits it
+    // compiles all that it awaits once more, consensus and links included.
     pub fn start(
         config: Config,
         storage: Arc<dyn Storage>,

@@ -1,4 +1,4 @@
-//! What the metadata group and the links tell a node.
+//! Calls from the metadata group and the links to a node.
 
 use super::Node;
 use crate::access::audit;
@@ -14,7 +14,8 @@ use warren_model::{NodeId, QueueId};
 use warren_routing::Event;
 use warren_transport::{Frame, Handler, Hello, LinkId, ReplyTo, TrafficClass};
 
-/// What the metadata group and the links call. Holds the node weakly: the node holds them.
+/// The hooks that the metadata group and the links call. Holds the node weakly: the node holds
+/// them.
 pub(super) struct Wiring(pub(super) Weak<Node>);
 
 impl Hooks for Wiring {
@@ -56,7 +57,7 @@ impl Hooks for Wiring {
                     }
                 }
                 Event::RulesChanged => rules = true,
-                // What a session remembers of its user is asked anew at each use. As in RabbitMQ,
+                // A session's remembered permissions are checked anew at each use. As in RabbitMQ,
                 // consumers go on without the permission that they began with.
                 Event::UserChanged { .. } => {}
             }
@@ -120,7 +121,8 @@ impl Handler for Wiring {
             node.metadata().on_link_up(peer);
             node.shards.on_link_up(peer.node);
             node.linked.write().insert(peer.node);
-            // What was lost with an earlier link is said again: who leads what here, and to the peer's shards, what sessions are waiting for.
+            // Messages lost with an earlier link are sent again: the shards led here, and to the
+            // peer's shards, what sessions are waiting for.
             for (shard, term) in node.leaders.of(node.id) {
                 node.send_to_node(peer.node, ToNode::Leads { shard, term });
             }

@@ -24,14 +24,14 @@ use warren_transport::{Frame, ReplyTo};
 const CHANGING_HANDS_MAX: Duration = Duration::from_millis(500);
 const LOOK_AFTER: Duration = Duration::from_millis(5);
 
-/// What owners say of their queues.
+/// Owners' reports on their queues.
 #[derive(Debug, Default)]
 pub struct QueueCounts {
     /// By queue, as far as they have been in use.
     pub queues: BTreeMap<QueueId, (Counts, QueueStats)>,
     /// Nodes that did not answer in time.
     pub silent: BTreeSet<NodeId>,
-    /// Who answered as a shard's leader.
+    /// The node that answered as each shard's leader.
     leaders: BTreeMap<ShardId, NodeId>,
 }
 
@@ -67,7 +67,7 @@ impl QueueCounts {
 }
 
 impl Operators<'_> {
-    /// What this node says of these queues; of all its queues that are in use if none are named.
+    /// This node's report on these queues; on all its queues that are in use if none are named.
     pub(crate) async fn counts_here(self, ids: Option<Vec<QueueId>>) -> Told {
         let mut replies = Vec::new();
         self.node.to_all_lanes(|| {
@@ -178,7 +178,8 @@ impl Operators<'_> {
     }
 }
 
-/// Whom to ask for what: of named queues each owner for its own, so that nobody waits for a node that has none of them.
+/// The question for each node: of named queues each owner is asked for its own, so that nobody
+/// waits for a node that has none of them.
 fn questions(
     table: &Table,
     serving: impl Fn(Place) -> Option<NodeId>,

@@ -69,7 +69,8 @@ impl Operators<'_> {
             .await
     }
 
-    /// What was published to exchanges through all nodes that answer before the deadline, by virtual host and name; to all, or to one. Those that were never published to are left out.
+    /// Publish counts of exchanges through all nodes that answer before the deadline, by virtual
+    /// host and name; of all, or of one. Exchanges that were never published to are left out.
     pub async fn exchange_stats(
         self,
         only: Option<(String, String)>,

@@ -35,7 +35,7 @@ pub struct NodeInfo {
     pub queued_bytes_limit: u64,
     /// Open client connections.
     pub connections: u64,
-    /// What has come and gone since its start, by RabbitMQ's names.
+    /// Churn since its start, by RabbitMQ's names.
     pub churn: MessageStats,
     /// Bytes from its clients.
     pub received_bytes: u64,
@@ -67,11 +67,11 @@ pub struct NodeInfo {
     pub disk_free_limit: u64,
     /// Its links to other nodes.
     pub links: Vec<LinkTraffic>,
-    /// What it reads and writes.
+    /// The files that it reads and writes.
     pub files: Files,
 }
 
-/// What went over a node's link to another one.
+/// The traffic of a node's link to another one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LinkTraffic {
@@ -202,7 +202,7 @@ fn threads_of_machine() -> Option<u64> {
     most.trim().parse().ok()
 }
 
-/// What this process may have of something; none if there is no limit.
+/// This process's limit on a resource; none if it is unlimited.
 fn limit(of: &str) -> Option<u64> {
     let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
     let line = limits.lines().find_map(|line| line.strip_prefix(of))?;

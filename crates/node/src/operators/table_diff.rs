@@ -1,4 +1,5 @@
-//! What tables of nodes differ in, for operators. They never should: a difference is a bug, or a broken disk.
+//! Differences between the tables of nodes, for operators. There should be none: a difference is a
+//! bug, or a broken disk.
 //!
 //! Flow: nodes are asked for their tables' digests until they give them at one index. If those are equal, that is all. If not, each tells a sum and a count for
 //! each of [`BUCKETS`] parts of its records; of parts that differ, the hashes of their records; and of hashes that not all have, what those records say.
@@ -32,7 +33,7 @@ const PASSES_DEADLINE: Duration = Duration::from_secs(8);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TableDigest {
-    /// What was applied last.
+    /// The index applied last.
     pub index: u64,
     /// Sum over the hashes of all records.
     pub digest: Vec<u8>,
@@ -41,7 +42,7 @@ pub struct TableDigest {
 /// Something that some nodes' tables have, exactly so, and others do not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// What it says.
+    /// The record's content.
     pub record: Described,
     /// Nodes that have it.
     pub present_on: Vec<NodeId>,
@@ -55,7 +56,7 @@ pub struct Difference {
 pub struct Described {
     /// Of its key and its value.
     pub hash: u64,
-    /// What it defines.
+    /// The kind of object that it defines.
     pub kind: String,
     /// Its fields.
     pub fields: BTreeMap<String, String>,
@@ -66,11 +67,11 @@ pub struct Described {
 /// How the nodes' tables compare.
 #[derive(Clone, Debug)]
 pub struct TableDiff {
-    /// What each node answered; none if it did not.
+    /// Each node's answer; none if it was silent.
     pub nodes: BTreeMap<NodeId, Option<TableDigest>>,
     /// Whether all tables are equal; none if that is not known.
     pub equal: Option<bool>,
-    /// What they differ in.
+    /// The differences between their tables.
     pub differences: Vec<Difference>,
     /// There may be more differences.
     pub more: bool,
@@ -159,7 +160,7 @@ impl Operators<'_> {
         diff
     }
 
-    /// What these nodes' tables differ in, and whether there may be more.
+    /// The differences between these nodes' tables, and whether there may be more.
     async fn differences(self, nodes: &[NodeId]) -> (Vec<Difference>, bool) {
         let until = Instant::now() + PASSES_DEADLINE;
         loop {
@@ -247,7 +248,7 @@ impl Operators<'_> {
         let node = self.node.clone();
         self.node.in_background(move || {
             let found = look(&node.metadata().table().read());
-            // Who asked may have gone.
+            // The requester may have gone.
             drop(sender.send(found));
         });
         receiver.await.ok()
@@ -329,7 +330,7 @@ pub(crate) fn hashes(table: &Table, buckets: &BTreeSet<u16>) -> Hashes {
     }
 }
 
-/// Who has each of the records that not all have.
+/// The nodes that have each of the records that not all have.
 fn holders(all: &Answers<Hashes>) -> BTreeMap<u64, Vec<NodeId>> {
     let mut on: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
     for (node, said) in all {

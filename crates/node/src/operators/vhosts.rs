@@ -1,4 +1,5 @@
-//! What is in virtual hosts: each node adds up its own queues and connections, so that an answer is as long as there are virtual hosts, however many queues there are.
+//! Totals of virtual hosts: each node adds up its own queues and connections, so that an answer is
+//! as long as there are virtual hosts, however many queues there are.
 
 use crate::counters::meter::{MessageStats, Rated, add_stats};
 use crate::counters::queue_rows::QueueStats;
@@ -24,7 +25,7 @@ pub struct VhostTotals {
     pub ready: u64,
     /// Messages that consumers hold.
     pub unacked: u64,
-    /// What went through its queues.
+    /// The traffic through its queues.
     pub stats: MessageStats,
     /// Bytes from the clients that are connected.
     pub received: Rated,
@@ -50,7 +51,8 @@ fn add(to: &mut Rated, more: Rated) {
 type Totals = BTreeMap<String, VhostTotals>;
 
 impl Operators<'_> {
-    /// What is in virtual hosts, summed over the nodes that answer before the deadline, and which those are. One with neither messages nor connections may lack.
+    /// Totals of virtual hosts, summed over the nodes that answer before the deadline, and which
+    /// those are. One with neither messages nor connections may be missing.
     pub async fn vhost_totals(
         self,
         deadline: Duration,
@@ -71,7 +73,7 @@ impl Operators<'_> {
         (sums, who)
     }
 
-    /// What of virtual hosts is with this node.
+    /// This node's share of the virtual hosts' totals.
     pub(crate) async fn own_vhosts(self) -> Totals {
         let mut sums = Totals::new();
         let counted: Vec<_> = self.own_queue_counts().await.into_iter().collect();

@@ -151,7 +151,7 @@ struct Connection<S> {
     output: Output,
     /// A publish is held back, since then; try again soon.
     blocked_since: Option<Instant>,
-    /// What the node has been told of bytes of unfinished publishes.
+    /// The bytes of unfinished publishes that were reported to the node.
     unfinished: u64,
     /// The client has closed its side.
     end: bool,
@@ -161,15 +161,15 @@ struct Connection<S> {
     /// The phase in which the connection comes to its end, and since when.
     closing: Option<(Phase, Instant)>,
     announced: bool,
-    /// What became of its login is known to whoever should know.
+    /// The outcome of its login has been reported.
     login_told: bool,
     timer: Pin<Box<Sleep>>,
     traffic: Meter<Traffic>,
-    /// What the node has been told of the session's counts.
+    /// The session's counts as reported to the node.
     reported: MessageCounts,
     reported_traffic: Traffic,
     origin: Origin,
-    /// What the inbox takes from.
+    /// The sending end of the inbox.
     sender: mpsc::UnboundedSender<Inbox>,
     /// Ends this connection at once.
     kill: Arc<Notify>,
@@ -199,7 +199,7 @@ impl std::ops::Sub for Traffic {
     }
 }
 
-/// What a wait has found.
+/// The sources that a wait has found ready.
 #[derive(Default)]
 struct Found {
     input: bool,
@@ -446,7 +446,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn take(&mut self, message: Inbox) {
         if let Inbox::Describe(detail, reply) = message {
-            // Whoever asked may have given up.
+            // The requester may have given up.
             let _ = reply.send(self.live(detail));
             return;
         }
@@ -645,8 +645,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// What became of the login. Of a refused one its client learns no more than that the log has
-    /// the reason.
+    /// Reports the outcome of the login. Of a refused one its client learns no more than that the
+    /// log has the reason.
     fn tell_login(&self, succeeded: bool) {
         // The HTTP API has counted the login that its own sessions use again.
         if self.origin.local.is_some() {
@@ -659,7 +659,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Who the client is, for the audit log.
+    /// The client's identity, for the audit log.
     fn who(&self) -> Who {
         Who {
             user: self.session.user().to_owned(),

@@ -1,7 +1,9 @@
 //! The client connections of a node, as operators see them.
 //!
-//! What does not change stands in the registry; what does is asked of the connection's own task, so that serving costs nothing for being looked at. A
-//! connection whose client does not read may not answer in time: then it is shown without numbers. It can be closed all the same ([`Registry::cut_off`]).
+//! Fixed facts stand in the registry; changing ones are asked of the connection's own task, so that
+//! serving costs nothing for being looked at. A connection whose client does not read may not
+//! answer in time: then it is shown without numbers. It can be closed all the same
+//! ([`Registry::cut_off`]).
 
 use crate::counters::meter::{MessageStats, Rated};
 use crate::node::inquiry::Detail;
@@ -27,11 +29,11 @@ pub struct Origin {
     pub peer: SocketAddr,
     /// The address that it connected to; none for a session of the HTTP API's.
     pub local: Option<SocketAddr>,
-    /// What TLS says, where there is TLS.
+    /// The TLS details, where there is TLS.
     pub tls: Option<TlsPeer>,
 }
 
-/// What TLS says of a connection.
+/// The TLS details of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TlsPeer {
@@ -41,7 +43,7 @@ pub struct TlsPeer {
     pub cipher: String,
     /// The client certificate's subject, if it showed one that a trusted CA has signed.
     pub subject: Option<String>,
-    /// Who issued it.
+    /// The certificate's issuer.
     pub issuer: Option<String>,
     /// From when to when it is valid.
     pub validity: Option<String>,
@@ -72,7 +74,7 @@ pub struct ConnectionInfo {
     pub peer: Option<SocketAddr>,
     /// The host and port that it connected to; none for a session of the HTTP API's.
     pub local: Option<SocketAddr>,
-    /// What TLS says, where there is TLS.
+    /// The TLS details, where there is TLS.
     pub tls: Option<TlsPeer>,
     /// User.
     pub user: String,
@@ -90,11 +92,11 @@ pub struct ConnectionInfo {
     pub frame_max: u32,
     /// Heartbeat in seconds; 0: none.
     pub heartbeat_s: u16,
-    /// What changes; none if the connection did not answer in time.
+    /// The changing state; none if the connection did not answer in time.
     pub live: Option<Live>,
 }
 
-/// What changes about a connection.
+/// The changing state of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Live {
@@ -166,7 +168,7 @@ pub struct ConsumerInfo {
     pub exclusive: bool,
     /// At most so many unacknowledged messages; 0: no limit.
     pub prefetch: u32,
-    /// What it was declared with, unless that is large: raw entries of a field table.
+    /// Its arguments, unless they are large: raw entries of a field table.
     pub arguments: Vec<u8>,
     /// Its queue's owner serves it now.
     pub active: bool,

@@ -3,8 +3,8 @@
 //! An address names its node and has 128 random bits; that node alone knows whose it is, and only
 //! publishers of the same virtual host reach it. A reply goes straight to the consumer's session,
 //! over a link if need be: no log and no table knows of it, and it arrives at most once.
-//! Between nodes: a frame of the publish lane whose head is [`MARK`] and an archive of [`Head`], with
-//! the body as its bulk. The same frame as a request asks whether the address lives.
+//! Between nodes: a frame of the traffic class publish whose head is [`MARK`] and an archive of
+//! [`Head`], with the body as its bulk. The same frame as a request asks whether the address lives.
 //! Invariant: the replies that wait for a connection or a link are bounded; more are dropped.
 
 use crate::node::Node;

@@ -1,4 +1,4 @@
-//! What becomes of a node whose data is older than it was, since somebody has put a copy of it
+//! The handling of a node whose data is older than it was, since somebody has put a copy of it
 //! back. `warren_consensus::Editions` finds that out, and the node takes part in nothing.
 //!
 //! Its data is set aside, and it is given everything anew, once all groups go on without it: until
@@ -23,7 +23,7 @@ const ANSWERS_DEADLINE: Duration = Duration::from_secs(2);
 /// For so long the others must have needed this node: an election takes less.
 const NEEDED_FOR: Duration = Duration::from_secs(5);
 
-/// What the program that runs a node with older data is to do.
+/// The action required of the program that runs a node with older data.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Remedy {
     /// The others have everything: set the data aside, and start without any.
@@ -83,7 +83,7 @@ impl Placement<'_> {
         let question = &Inquiry::Without {
             node: self.node.id().0,
         };
-        // Whoever is linked: this node's table is as old as the rest.
+        // Every linked node is asked: this node's table is as old as the rest.
         let answers = self.node.linked().into_iter().map(|node| async move {
             let spared: Option<Spared> = self.node.ask(node, question, until).await;
             Some((node, spared?))

@@ -1,10 +1,13 @@
 //! Keeps the node's shards where the routing table wants them: opens and closes their groups, follows placements, brings leadership home.
 //!
-//! Flow: [`Placer::run`] wakes on changes of the table and now and then. The metadata group's leader places shards that have no place yet, and those whose
-//! place the ring has changed, or of which a queue asks for more replicas, or no queue does any more; every node opens the groups of its replicas; the leader of a shard makes the group's members those of its placement, and hands
+//! Flow: [`Placer::run`] wakes on changes of the table and now and then. The metadata group's
+//! leader places shards that have no place yet, and those whose place the ring has changed, or of
+//! which a queue asks for more replicas, or no queue does any more; every node opens the groups of
+//! its replicas; the leader of a shard makes the group's members those of its placement, and hands
 //! leadership to the preferred leader once that has caught up.
-//! Invariants: a shard is founded once, by the nodes of its first placement; a replica is deleted on the word of its shard's leader only; a node does one change
-//! at a time, so that moves are paced.
+//! Invariants: a shard is founded once, by the nodes of its first placement; a replica is deleted
+//! on the word of its shard's leader only; a node does one change at a time, so that moves are
+//! paced.
 
 use crate::directory::owners::{Owners, preferred_leader};
 use crate::lanes::{BACKED_WITHIN, ShardMessage, open_replica, state_keys};
@@ -245,7 +248,8 @@ impl Placer {
                 if !self.has_majority(&placed) {
                     continue;
                 }
-                // Who is to have no replica lets another one make the change: a leader that removes itself leaves the shard without one for an election.
+                // A node that is to have no replica lets another one make the change: a leader that
+                // removes itself leaves the shard without one for an election.
                 match self.successor(&status, &placed, preferred) {
                     Some(to) => {
                         self.give_up_leading(shard, to).await;
@@ -281,7 +285,8 @@ impl Placer {
         placed.iter().filter(is_here).count() > placed.len() / 2
     }
 
-    /// Who leads a shard on when this node is to have no replica of it: the preferred leader, or another one that votes already.
+    /// The next leader of a shard when this node is to have no replica of it: the preferred leader,
+    /// or another one that votes already.
     fn successor(
         &self,
         status: &ShardStatus,

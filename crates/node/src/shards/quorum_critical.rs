@@ -1,8 +1,10 @@
 //! Whether the cluster can do without a node: asked before the node sets its damaged data aside to be given everything anew, and by operators who want to stop it.
 //!
-//! What it has stored counts no more from then on. So a majority of each shard's voters must have caught up without it, which the shard's leader knows: the table says where
-//! replicas are to be, and they follow at their pace. And a majority of the metadata group's must route without it, which only those may that have applied everything.
-//! A node that does not answer, or is of a release that does not know the question, is waited for.
+//! Its stored data counts no more from then on. So a majority of each shard's voters must have
+//! caught up without it, which the shard's leader knows: the table says where replicas are to be,
+//! and they follow at their pace. And a majority of the metadata group's must route without it,
+//! which only those may that have applied everything. A node that does not answer, or is of a
+//! release that does not know the question, is waited for.
 
 use crate::lanes::BACKED_WITHIN;
 use crate::node::inquiry::{Inquiry, Observed};
@@ -20,7 +22,7 @@ const ANSWERS_DEADLINE: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_millis(700);
 const LOOK_AFTER: Duration = Duration::from_millis(50);
 
-/// What a node knows of the others' being able to do without a certain one.
+/// A node's view of whether the others can do without a certain one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Spared {
@@ -79,7 +81,7 @@ impl Placement<'_> {
         loop {
             let observed = self.spared(node).await;
             let found = self.in_need(&observed);
-            // Who does not answer has been waited for already.
+            // A node that does not answer has been waited for already.
             let is_final = found.without_leader.is_empty() || !observed.silent.is_empty();
             if is_final || Instant::now() >= until {
                 return found;
@@ -88,7 +90,7 @@ impl Placement<'_> {
         }
     }
 
-    /// What all nodes know of the cluster's being able to do without one.
+    /// All nodes' views of whether the cluster can do without one.
     async fn spared(self, gone: NodeId) -> Observed<Spared> {
         let until = Instant::now() + ANSWERS_DEADLINE;
         let question = &Inquiry::Without { node: gone.0 };
@@ -116,7 +118,7 @@ impl Placement<'_> {
         }
     }
 
-    /// What this node knows of that.
+    /// This node's view of whether the cluster can do without `gone`.
     pub(crate) fn spares(self, gone: NodeId) -> Spared {
         let linked = self.node.linked();
         let is_here = |node: NodeId| node == self.node.id() || linked.contains(&node);

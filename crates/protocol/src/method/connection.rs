@@ -103,7 +103,7 @@ arguments! {
 
     /// `channel.flow-ok`: the answer to `channel.flow`.
     ChannelFlowOk {
-        /// What now holds.
+        /// The flow state now in force.
         active: bool,
     }
 

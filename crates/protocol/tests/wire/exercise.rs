@@ -21,7 +21,7 @@ pub fn stream(mut buf: &[u8], limit: u32) -> usize {
     frames
 }
 
-/// A method payload. What is accepted encodes to something that decodes to the same.
+/// A method payload. An accepted payload encodes to something that decodes to the same.
 pub fn method(payload: &[u8]) {
     let id = method_id(payload);
     match Method::decode(payload) {
@@ -67,7 +67,7 @@ pub fn properties(raw: &[u8]) {
     }
 }
 
-/// A table's entries. What is accepted can be walked to the last byte.
+/// A table's entries. An accepted table can be walked to the last byte.
 pub fn table(entries: &[u8]) {
     let Ok(table) = Table::parse(entries) else {
         return;

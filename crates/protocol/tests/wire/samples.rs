@@ -4,7 +4,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use warren_protocol::*;
 
-/// What methods are made of. Each part is used in several fields, in a different order per method, so that swapped fields show.
+/// The parts that methods are made of. Each part is used in several fields, in a different order
+/// per method, so that swapped fields show.
 #[derive(Clone, Debug)]
 pub struct Parts {
     pub shorts: [Vec<u8>; 3],

@@ -68,7 +68,7 @@ fn full_table() -> Vec<u8> {
         outer.extend_from_slice(&u32::try_from(nested.len()).unwrap().to_be_bytes());
         outer.extend_from_slice(&nested);
         if level % 2 == 0 {
-            // What an array stands in next is a table: give it a key.
+            // The array's next container is a table: give it a key.
             outer.splice(0..0, b"\x02in".iter().copied());
         }
         nested = outer;

@@ -31,7 +31,7 @@ pub struct Extent {
     pub count: u32,
     /// Where they lie.
     pub location: Location,
-    /// What a leader needs of them without reading them.
+    /// The facts that a leader needs of them without reading them.
     pub traits: Traits,
     /// Record bytes of all of them.
     pub(super) bytes: u64,
@@ -42,7 +42,7 @@ pub struct Extent {
     pub(super) gone: Vec<u64>,
 }
 
-/// What is known of an extent's messages without their records. Nothing, before level 3.
+/// Facts about an extent's messages that are known without their records. None, before level 3.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Traits {
     /// When the first one arrived. In an entry all did then; in the store each has its own time.
@@ -186,7 +186,7 @@ impl Extent {
                 }
             }
         }
-        // What is gone right behind the prefix belongs to it.
+        // Messages gone right behind the prefix belong to it.
         while !self.gone.is_empty() && self.prefix < self.count && !self.has(self.prefix) {
             self.prefix += 1;
         }

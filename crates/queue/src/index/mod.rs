@@ -1,9 +1,12 @@
 //! One replicated queue's messages by position: where each lies in the shard's log, and which are still there. No contents.
 //!
-//! Every replica keeps it. Neighbouring messages that came in one entry are one extent, and so are some thousands in the state store, so that cost and memory follow entries
-//! while messages are in the log, which is bounded, and hardly anything behind it.
-//! Invariants: extents are in order and do not overlap; the first one has a message left; positions grow by one with each arrival and are never used again.
-//! Cost: O(1) amortised for an arrival's run and for settling in order, O(log extents) for settling anywhere.
+//! Every replica keeps it. Neighbouring messages that came in one entry are one extent, and so are
+//! some thousands in the state store, so that cost and memory follow entries while messages are in
+//! the log, which is bounded, and hardly anything behind it.
+//! Invariants: extents are in order and do not overlap; the first one has a message left; positions
+//! grow by one with each arrival and are never used again.
+//! Cost: O(1) amortised for an arrival's run and for settling in order, O(log extents) for settling
+//! anywhere.
 
 mod extent;
 mod form;
@@ -347,7 +350,7 @@ mod tests {
         }
     }
 
-    /// What is there, as a plain set.
+    /// The positions present, as a plain set.
     fn positions(index: &Index) -> BTreeSet<u64> {
         let mut positions = BTreeSet::new();
         for extent in index.extents_from(0) {
@@ -385,7 +388,7 @@ mod tests {
                         model.retain(|p| !expected.contains(p));
                     }
                     3 => {
-                        // Whatever is moved, and however often.
+                        // The model stays the same, whichever entries are moved and however often.
                         let through = next(entry + 1);
                         index.moved_to_store(through);
                     }

@@ -13,7 +13,7 @@ use warren_model::{
     ConsumerId, Incarnation, Level, NodeId, QueueId, SessionId, Settlement, planted,
 };
 
-/// What a shard's leader knows of its sessions' batches.
+/// A shard leader's record of its sessions' batches.
 #[derive(Debug, Default)]
 pub(super) struct Intake {
     /// The last batch of each session that was taken in this term.
@@ -25,13 +25,13 @@ pub(super) struct Intake {
     leaving: BTreeSet<SessionId>,
     /// Batches that cannot be decided yet, and those of the same sessions behind them, in order.
     waiting: Vec<ShardBatch>,
-    /// What they wait for may have happened.
+    /// The event that they wait for may have happened.
     pub(super) may_resume: bool,
     /// Refused items of batches that are under way.
     refused: BTreeMap<(SessionId, u64), Vec<u32>>,
 }
 
-/// What queues say to a batch's items, by their numbers.
+/// The queues' verdict on a batch's items, by their numbers.
 #[derive(Default)]
 struct Verdict {
     refused: Vec<u32>,
@@ -108,7 +108,8 @@ impl Leader {
         self.offer(batch, true, turn);
     }
 
-    /// Offers the batches that wait once more; or those of a session that is gone, for the last time.
+    /// Offers the batches that wait once more; or those of a session that is gone, for the last
+    /// time.
     pub(super) fn resume_batches(&mut self, gone: Option<SessionId>, turn: &mut Turn<'_>) {
         let Some(term) = &mut self.term else { return };
         if gone.is_some() || std::mem::take(&mut term.intake.may_resume) {

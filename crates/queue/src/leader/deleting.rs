@@ -3,9 +3,10 @@
 //!
 //! Flow: the queue is closed to publishes, the conditions are checked, and the caller proposes the
 //! [`Deletion`]. When that is applied, the leader hears of it with everybody else
-//! ([`Leader::deleted`]). If it comes to nothing, the queue is opened again ([`Leader::not_deleted`]).
-//! Invariant: a closed queue has a deletion under way that opens it or ends it, whoever asked for it
-//! and may be gone by now.
+//! ([`Leader::deleted`]). If it comes to nothing, the queue is opened again
+//! ([`Leader::not_deleted`]).
+//! Invariant: a closed queue has a deletion under way that opens it or ends it, whoever asked for
+//! it and may be gone by now.
 
 use super::{Definition, Leader, Turn};
 use crate::calls::{Answer, Ask, Question};

@@ -1,7 +1,8 @@
 //! A new leader's wait for the nodes' sessions to say what their consumers hold.
 //!
 //! Giving up on a node that lives delivers its consumers' messages twice, and waiting for a dead
-//! one holds all deliveries up. So the more signs of life a node gives, the longer it is waited for.
+//! one holds all deliveries up. So the more signs of life a node gives, the longer it is waited
+//! for.
 
 use super::World;
 use std::collections::BTreeSet;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::ops::Range;
 use warren_model::{ConsumerId, QueueId};
 
-/// What a read from the store costs beside its bytes.
+/// The cost of a read from the store beside its bytes.
 const LOOKUP_COST: usize = 512;
 
 pub(super) struct Surroundings<'a> {

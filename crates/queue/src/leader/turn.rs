@@ -65,7 +65,7 @@ pub struct Definition {
     pub rules: Arc<Rules>,
 }
 
-/// What the caller is to do for leaders.
+/// The work that leaders ask of the caller.
 #[derive(Debug, Default)]
 pub struct Output {
     /// Events to send to sessions.

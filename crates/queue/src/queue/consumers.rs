@@ -1,7 +1,8 @@
 //! A queue's consumers: who may take the next message.
 //!
-//! Flow: `able` is the round of consumers that can take a message, by priority and then in turn; a consumer leaves the round when it runs out of
-//! credit, prefetch or leave, and comes back when it gets more.
+//! Flow: `able` is the round of consumers that can take a message, by priority and then in turn; a
+//! consumer leaves the round when it runs out of credit, prefetch or leave, and comes back when it
+//! gets more.
 //! Invariant: `Consumer::in_round` says whether it stands in `able`.
 
 use super::holdings::Holdings;

@@ -43,7 +43,7 @@ pub(crate) trait Context: Sink {
 /// One message on its way to a consumer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delivery<'a> {
-    /// What the consumer's session settles it by.
+    /// The position that the consumer's session settles it by.
     pub(crate) position: u64,
     /// It may have been delivered before.
     pub(crate) redelivered: bool,

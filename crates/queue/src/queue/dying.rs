@@ -21,7 +21,7 @@ const PARKED_BYTES_MAX: u64 = 16 << 20;
 const WINDOW_BYTES: u64 = 2 << 20;
 /// The same as the queue is deleted, and cannot send the rest later.
 const LAST_WINDOW_BYTES: u64 = 64 << 20;
-/// What a dead letter costs beside its record.
+/// A dead letter's cost beside its record.
 const LETTER_COST: u32 = 256;
 
 /// A message for the dead-letter exchange, as it lay in its queue.
@@ -35,7 +35,7 @@ pub struct DeadLetter {
     pub record: Bytes,
 }
 
-/// What became of a dead letter.
+/// The fate of a dead letter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
     /// Its targets have it.

@@ -1,8 +1,8 @@
 //! Time in a queue: messages expire, delays end, and consumers time out.
 //!
 //! A message's deadline follows from its arrival time, which the log has, and the rules of now.
-//! Cost: a queue looks at its head only, unless it asks for exact expiry. Then it keeps 16 bytes for
-//! each ready message, which a new leader gathers by reading them bit by bit.
+//! Cost: a queue looks at its head only, unless it asks for exact expiry. Then it keeps 16 bytes
+//! for each ready message, which a new leader gathers by reading them bit by bit.
 
 use super::{Context, Queue, STEPS_MAX, Seen};
 use crate::calls::Age;

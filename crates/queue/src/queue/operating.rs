@@ -1,4 +1,4 @@
-//! What operators do with a queue: look into it, pause it, purge it, and deal with parked messages.
+//! Operators' actions on a queue: look into it, pause it, purge it, and deal with parked messages.
 
 use super::ready::Ready;
 use super::{Change, Context, Queue};
@@ -13,7 +13,8 @@ const LOOK_BYTES: usize = 1 << 20;
 const LOOK_MAX: u32 = 2048;
 
 impl Queue {
-    /// Numbers for operators. `arrived_ms`: a message's arrival, where that is known without its record.
+    /// Numbers for operators. `arrived_ms`: a message's arrival, where that is known without its
+    /// record.
     pub(crate) fn details(
         &mut self,
         arrived_ms: impl Fn(u64) -> Option<u64>,

@@ -1,4 +1,5 @@
-//! Held messages leave the queue or come back to it: by their consumer's word, or because it is gone.
+//! Held messages leave the queue or come back to it: by their consumer's word, or because it is
+//! gone.
 
 use super::holdings::Holding;
 use super::{ConsumeError, Context, Queue};

@@ -197,7 +197,7 @@ impl Api {
         (head.status, head.headers, value)
     }
 
-    /// What is there.
+    /// The body of a GET that must succeed.
     pub async fn get(&self, path: &str) -> Value {
         let (status, _, body) = self.send(Method::GET, path, "").await;
         assert_eq!(status, 200, "{path}: {body}");

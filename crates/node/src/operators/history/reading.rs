@@ -148,7 +148,8 @@ fn rates(now: Flow, before: Flow, seconds: f32) -> Figures {
     }
 }
 
-/// The processor time of this process, in user and kernel mode: fields 14 and 15 of proc_pid_stat(5).
+/// The processor time of this process, in user and kernel mode: fields 14 and 15 of
+/// proc_pid_stat(5).
 fn processor_ticks() -> Option<u64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let (_, after_name) = stat.rsplit_once(')')?;

@@ -62,7 +62,7 @@ impl Client {
                 self.reattach(consumer, held.into_iter().collect());
             }
         }
-        // What was asked of an earlier leader, or waits for one.
+        // Requests that went to an earlier leader, or wait for one.
         for id in asked_for {
             if let Some(asked) = self.asked.remove(&id) {
                 self.ask_owner(id, asked);

@@ -1,4 +1,4 @@
-//! What a session asks its node: checks on the local table, publishes, requests, settlements.
+//! A session's calls to its node: checks on the local table, publishes, requests, settlements.
 
 use super::publish::When;
 use super::requests::unavailable;
@@ -46,7 +46,7 @@ impl Host for Client {
                 tokio::spawn(async move {
                     let verdict = tokio::select! {
                         verdict = node.access().check_login(check) => verdict,
-                        // Whoever has left needs no verdict.
+                        // A client that has left needs no verdict.
                         () = inbox.closed() => return,
                     };
                     let _ = inbox.send(Inbox::LoginChecked(verdict));
@@ -473,7 +473,7 @@ impl Host for Client {
 }
 
 impl Client {
-    /// What permissions refuse, once the audit log has been told.
+    /// A refusal by permissions, once the audit log has been told.
     pub(super) fn told(&self, action: &str, object: &str, refusal: Refusal) -> Refusal {
         audit::change_refused(&self.who(), action, &self.vhost, object, &refusal.text);
         refusal
@@ -518,7 +518,7 @@ impl Client {
             .check_binding(&table, &self.user, &self.vhost, command)
     }
 
-    /// What the look-ups before a request have not checked.
+    /// Checks the permissions that the look-ups before a request have not.
     fn may_request(&self, request: &Request) -> Result<(), Refusal> {
         match request {
             Request::Propose(Command::DeleteExchange { name, .. }) => {
@@ -540,8 +540,9 @@ impl Client {
         }
     }
 
-    /// What a command about a record would do. Only the log can say that it does nothing if this table may be old, or others route without the record's latest
-    /// change: the client will take it that all nodes know it.
+    /// The effect that a command about a record would have. Only the log can say that it does
+    /// nothing if this table may be old, or others route without the record's latest change: the
+    /// client will take it that all nodes know it.
     fn check(
         &self,
         record: impl FnOnce() -> Result<Vec<u8>, Refusal>,

@@ -72,7 +72,8 @@ struct Attachment {
     count: u64,
     /// It is a consumer, not a getter.
     consumes: bool,
-    /// Of a replicated queue: the leader's term that it is attached to. What leaders of earlier terms still send does not count.
+    /// Of a replicated queue: the leader's term that it is attached to. Late messages from leaders
+    /// of earlier terms do not count.
     term: u64,
     /// Of a replicated queue, by a consumer that does not acknowledge: what was written to the client is acknowledged for it, so that a leader that dies does
     /// not take along the knowledge that it was delivered.
@@ -107,7 +108,7 @@ impl Asked {
     }
 }
 
-/// What an owner's answer is for.
+/// The purpose of an owner's answer.
 #[derive(Clone)]
 enum Then {
     Reply,
@@ -141,7 +142,7 @@ pub(crate) struct Client {
     vhost: String,
     user: String,
     permissions: Permissions,
-    /// What it is counted as, while it is open.
+    /// Its share of the usage that limits count, while it is open.
     used: Option<Used>,
     /// Whether this node may route now; asked anew each turn.
     routable: bool,
@@ -209,7 +210,7 @@ impl Client {
         }
     }
 
-    /// Who the client is, for the audit log.
+    /// The client's identity, for the audit log.
     pub(crate) fn who(&self) -> Who {
         Who {
             user: self.user.clone(),

@@ -21,7 +21,8 @@ use warren_session::{Got, Host as _, Reply, Session};
 const DOWN: &str =
     "the home node of the durable queue is down or inaccessible; try again when it is back";
 
-/// What a purge or a deletion is told that an owner may have got: what it has begun may be committed yet.
+/// The refusal of a purge or a deletion that an owner may have got: work that it has begun may be
+/// committed yet.
 const DONE_OR_NOT: &str = "the queue's owner did not answer in time; the queue may or may not be purged or deleted; connect to another node and look";
 
 impl Client {
@@ -32,7 +33,7 @@ impl Client {
         }
         self.flush();
         if channel == 0 && !self.behind.is_empty() {
-            // What the client has asked for is done before its close is answered.
+            // The client's requests are done before its close is answered.
             self.ends = Some(id);
             return;
         }
@@ -297,7 +298,7 @@ impl Client {
         };
         match asked.ask {
             Ask::Count | Ask::Get { .. } | Ask::Purge => {}
-            // What a deletion counts, its owner looks up when all before it is in the log.
+            // The owner takes a deletion's count when all before it is in the log.
             Ask::Delete { .. }
             | Ask::Consume { .. }
             | Ask::Reattach { .. }
@@ -315,7 +316,7 @@ impl Client {
     pub(super) fn ask_what_waited(&mut self) {
         let (publisher, asked) = (&self.publisher, &self.asked);
         let waits = |id: &u64, (shard, number): &(ShardId, u64)| {
-            // What was not answered in time is refused by now.
+            // A request that was not answered in time is refused by now.
             asked.contains_key(id) && publisher.is_in_flight(*shard, *number)
         };
         let over = self.behind.extract_if(.., |id, batch| !waits(id, batch));
@@ -540,7 +541,7 @@ fn reply_of(answer: Answer) -> Reply {
     }
 }
 
-/// What came of a change whose outcome is nothing but that it is made.
+/// The result of a change whose outcome is nothing but that it is made.
 pub(crate) fn changed(result: Result<Proposed, ProposeError>) -> Result<(), Refusal> {
     match result.map(|proposed| proposed.outcome) {
         Ok(Outcome::Refused(refusal)) => Err(refusal),

@@ -1,4 +1,4 @@
-//! What reaches a session other than from its client, and in which order it is taken.
+//! Messages that reach a session other than from its client, and the order in which they are taken.
 //!
 //! While the client does not read, deliveries wait here, and nothing else does: a shard's new
 //! leader, an operator and the session's own deadlines wait for the rest of it.
@@ -18,7 +18,7 @@ use warren_session::Reply;
 /// Messages taken a turn.
 const TURN_MAX: usize = 64;
 
-/// What reaches a session other than from its client.
+/// A message that reaches a session other than from its client.
 #[derive(Debug)]
 pub(crate) enum Inbox {
     Owner(ToSession),
@@ -50,7 +50,7 @@ pub(crate) enum Inbox {
     TableReplaced,
 }
 
-/// What a message does while the client does not read.
+/// The handling of a message while the client does not read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Manner {
     /// It waits for the client.
@@ -95,7 +95,7 @@ impl Inbox {
 pub(super) struct Mail {
     inbox: mpsc::UnboundedReceiver<Inbox>,
     fresh: Vec<Inbox>,
-    /// What has come for a client that does not read.
+    /// Messages that have come for a client that does not read.
     waiting: VecDeque<Inbox>,
 }
 
@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(take(true, vec![delivery(1), answer()]), "1 TakesAlong");
         assert_eq!(take(false, vec![delivery(2), delivery(3)]), "");
         assert_eq!(take(false, vec![published()]), "published");
-        // What the answer says came after the deliveries, and may depend on them.
+        // The answer's content came after the deliveries, and may depend on them.
         let crossing = vec![delivery(4), answer(), delivery(5)];
         assert_eq!(take(false, crossing), "2 3 4 TakesAlong");
         assert_eq!(take(true, vec![delivery(6)]), "5");

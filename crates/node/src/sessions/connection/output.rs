@@ -1,4 +1,4 @@
-//! What is on its way to the client: written as the stream takes it, then flushed. A stream may
+//! Bytes on their way to the client: written as the stream takes it, then flushed. A stream may
 //! take bytes and keep them (TLS does while its socket is full), and goes on with them only when it
 //! is asked to.
 
@@ -22,7 +22,7 @@ pub(super) struct Output {
     delivered: usize,
 }
 
-/// What a look at the stream has brought.
+/// The result of one poll of the stream.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Wrote {
     pub(super) bytes: u64,
@@ -154,7 +154,7 @@ mod tests {
         let out = vec![0; 1000];
         output.delivered(900);
         assert_eq!((output.pending(&out), output.asked_for(&out)), (1000, 100));
-        // What was written may have been deliveries.
+        // The written bytes may have been deliveries.
         (output.written, output.taken) = (300, 300);
         assert_eq!((output.pending(&out), output.asked_for(&out)), (700, 100));
         (output.written, output.taken) = (950, 950);

@@ -10,7 +10,7 @@ use warren_protocol::{Table, Value};
 /// Keys as they are written.
 pub(super) type Copies = SmallVec<[u8; 128]>;
 
-/// The keys in a message's headers. What is no text in a list is passed over, as in RabbitMQ.
+/// The keys in a message's headers. A list item that is not text is passed over, as in RabbitMQ.
 ///
 /// # Errors
 /// If one of the two headers is no list (406).

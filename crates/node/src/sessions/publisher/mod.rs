@@ -2,11 +2,11 @@
 //! and tells what became of each.
 //!
 //! Flow: [`Publisher::publish`] routes a message ([`routing`]) and writes its record once into the
-//! batch of each owner; [`Publisher::flush`] numbers and sends the batches ([`batches`]). The caller
-//! passes on what its inbox says of outcomes, leaders and lost nodes, and collects
+//! batch of each owner; [`Publisher::flush`] numbers and sends the batches ([`batches`]). The
+//! caller passes on what its inbox says of outcomes, leaders and lost nodes, and collects
 //! [`Publisher::outcomes`]. A connection does so itself; [`standalone`] does it for a task without
-//! one, such as a [`courier`] or a [`single`] publish.
-//! Settlements travel in the same batches, so that an owner sees a session's traffic in its order.
+//! one, such as a [`courier`] or a [`single`] publish. Settlements travel in the same batches, so
+//! that an owner sees a session's traffic in its order.
 //! Invariant: a publish with a tag gets one outcome for each of its queues, whether the owner
 //! answers, refuses or is lost.
 

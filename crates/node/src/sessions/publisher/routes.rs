@@ -1,6 +1,7 @@
 //! A session's memory of where its publishes went: valid for one version of the routing table.
 //!
-//! What the publisher may do is part of it: permissions are in the table, so a change of them is another version.
+//! The publisher's rights are part of it: permissions are in the table, so a change of them is
+//! another version.
 //! Cost: a publish with the same exchange and keys as the one before is three comparisons; any
 //! remembered one is a hash and a comparison; no allocation.
 
@@ -14,7 +15,7 @@ const ROUTES_MAX: usize = 16 * 1024;
 /// Routes with more bytes of further keys are not remembered.
 const COPIES_MAX: usize = 512;
 
-/// What decides where a publish goes, unless its route depends on more of the message.
+/// The inputs that decide where a publish goes, unless its route depends on more of the message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Sought<'a> {
     pub(super) exchange: &'a [u8],
@@ -49,13 +50,13 @@ pub(super) struct Known<'a> {
     pub(super) hops: &'a [Hop],
     /// Queues that are left out because the publisher may not write to them.
     pub(super) denied: u32,
-    /// What the exchange is counted by.
+    /// The number that the exchange is counted by.
     pub(super) number: u32,
 }
 
 impl Remembered {
-    /// Empty parts are kept from `memcmp`: with AVX-512 it loads from their dangling pointers under a
-    /// mask, which is so slow that it takes a fifth of a node's time.
+    /// Empty parts are kept from `memcmp`: with AVX-512 it loads from their dangling pointers under
+    /// a mask, which is so slow that it takes a fifth of a node's time.
     #[inline]
     fn is(&self, sought: Sought<'_>) -> bool {
         let same = |a: &[u8], b: &[u8]| a.len() == b.len() && (a.is_empty() || a == b);
@@ -92,7 +93,7 @@ pub(super) struct RouteCache {
 }
 
 impl RouteCache {
-    /// What is remembered for a publish, if the table is still the one that it was found in.
+    /// The remembered route for a publish, if the table is still the one that it was found in.
     #[inline]
     pub(super) fn find(&mut self, version: u64, sought: Sought<'_>) -> Option<Known<'_>> {
         if self.version != version {

@@ -26,7 +26,7 @@ pub(crate) struct Author<'a> {
     pub(crate) who: &'a dyn Fn() -> Who,
 }
 
-/// What a message's headers add to its way.
+/// The part of a message's headers that affects its routing.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ByHeaders<'a> {
     /// The keys of `CC` and `BCC`.

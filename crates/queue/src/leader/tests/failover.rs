@@ -1,4 +1,4 @@
-//! What a shard's leader promises about batches, consumers and deletions when leaders change.
+//! A shard leader's promises about batches, consumers and deletions when leaders change.
 
 use super::rig::{NODE, QUEUE, Rig, SESSION};
 use crate::calls::{Answer, Ask};

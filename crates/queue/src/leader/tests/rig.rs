@@ -231,7 +231,8 @@ impl Rig {
         }
     }
 
-    /// The leader is lost with all that is not committed. Its successor has read the state from disk.
+    /// The leader is lost with all that is not committed. Its successor has read the state from
+    /// disk.
     pub(super) fn elect(&mut self) {
         let queues = self
             .state
