@@ -1,4 +1,4 @@
-//! What is asked of a certificate that is there already.
+//! Checks of a certificate that is there already.
 
 use std::fs;
 use std::net::IpAddr;

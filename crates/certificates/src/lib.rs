@@ -45,7 +45,7 @@ pub enum Error {
     /// A file or folder cannot be read or written.
     #[error("cannot {what} {path}: {source}")]
     File {
-        /// What was to be done.
+        /// The operation that failed.
         what: &'static str,
         /// With what.
         path: PathBuf,
@@ -59,7 +59,7 @@ pub enum Error {
     Authority {
         /// Where it lies.
         folder: PathBuf,
-        /// What is wrong.
+        /// The cause.
         source: rcgen::Error,
     },
     /// A certificate of that name is there that is of another kind.
@@ -69,13 +69,13 @@ pub enum Error {
     Kind {
         /// Its file.
         path: PathBuf,
-        /// Whose it is.
+        /// The kind of holder that it was made for.
         whose: &'static str,
     },
     /// A name cannot stand in a certificate, or no key could be made.
     #[error("cannot make the certificate of {name}: {source}")]
     Certificate {
-        /// Whose.
+        /// The holder's name.
         name: String,
         /// Why not.
         source: rcgen::Error,
@@ -84,10 +84,10 @@ pub enum Error {
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// What was made.
+/// The certificates that were made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Made {
-    /// Whose certificates, of those that were asked for; all if there is a new CA.
+    /// The names that got a certificate, of those that were asked for; all if there is a new CA.
     pub names: Vec<String>,
     /// The CA, if it is new.
     pub ca: Option<NewCa>,
@@ -105,7 +105,7 @@ pub enum NewCa {
     },
 }
 
-/// Whose certificates are to be there.
+/// The holders that are to have certificates.
 #[derive(Clone, Copy)]
 enum Holders<'a> {
     /// Nodes that clients reach under these names and addresses.
@@ -116,8 +116,8 @@ enum Holders<'a> {
 
 /// Makes what is missing in `folder` for these nodes, or does not do any more: `ca.pem` and
 /// `ca.key`, and `NAME.pem` and `NAME.key` of each. Their certificates carry `hosts`, names or
-/// addresses, beside the node's own name. What is made anew also carries what was in the one
-/// before.
+/// addresses, beside the node's own name. A certificate that is made anew also carries the hosts of
+/// the one before.
 ///
 /// # Errors
 /// When a file cannot be read or written, the CA that is there is no use, a name cannot stand in a

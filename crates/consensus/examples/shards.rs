@@ -55,7 +55,7 @@ impl Handler for Forward {
     }
 }
 
-/// What a replica is told.
+/// A call to a replica.
 enum Told {
     Applied(Vec<Committed>),
     Leadership(Leadership),

@@ -221,7 +221,8 @@ impl Core {
                 "node {namesake} of the name '{name}' is still up; once it is marked down, node {node} may take its name"
             ));
         }
-        // Whoever was about to be removed may stay, and a new one is not taken for one that has been silent for long.
+        // A node that was about to be removed may stay, and a new one is not taken for one that has
+        // been silent for long.
         self.ledger
             .with(|ledger| ledger.welcome(node, Instant::now()));
         let known = {

@@ -35,7 +35,8 @@ pub struct Config {
     pub heartbeat: Duration,
     /// Least and greatest time without a leader after which a node stands for election.
     pub election_timeout: (Duration, Duration),
-    /// How long a node may route after the leader last renewed its lease. Declares wait so long for a node that is silent.
+    /// How long a node may route after the leader last renewed its lease. Declares wait so long for
+    /// a node that is silent.
     pub lease: Duration,
     /// How long a node's lease must have been gone before the node is marked down.
     pub node_down_after: Duration,

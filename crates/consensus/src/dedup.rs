@@ -46,7 +46,7 @@ struct Proposer {
     runs: VecDeque<(u64, RunRecord)>,
 }
 
-/// What is to be done with a proposal.
+/// The way to treat a proposal.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Apply it.

@@ -1,4 +1,5 @@
-//! What the leader does unasked: founding, marking silent nodes down, keeping the membership in line with the table, and raising the cluster's level.
+//! The leader's background duties: founding, marking silent nodes down, keeping the membership in
+//! line with the table, and raising the cluster's level.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -213,7 +214,7 @@ impl Core {
             .nodes()
             .filter(|(node, member)| **node != self.me() && is_gone(**node, &member.name))
             .map(|(node, _)| *node);
-        // Who is to be removed gets no more leases, and is removed once it can hold none.
+        // A node that is to be removed gets no more leases, and is removed once it can hold none.
         let remove: Vec<NodeId> = gone
             .filter(|node| self.ledger.with(|ledger| ledger.bar(*node, now)))
             .collect();

@@ -48,7 +48,7 @@ impl Malformed {
     }
 }
 
-/// What one entry of proposals holds.
+/// The contents of one entry of proposals.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Batch {
     pub(crate) proposals: Vec<Proposal>,
@@ -68,13 +68,13 @@ pub(crate) struct Proposal {
     pub(crate) command: Command,
 }
 
-/// What applying an entry answers: one for each of its proposals, none for other entries.
+/// The results of applying an entry: one for each of its proposals, none for other entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Applied {
     pub(crate) results: Vec<Decision>,
 }
 
-/// What became of a proposal.
+/// The outcome of a proposal.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Decision {
     /// It was applied, now or earlier.

@@ -1,14 +1,15 @@
-//! What a replica tells the leader that it follows, beside openraft.
+//! A replica's answers to the leader that it follows, beside openraft's.
 //!
-//! A leader counts on whoever has answered its heartbeat for a lease. openraft answers one only when
-//! all that came before it is on disk: where that takes longer than the lease, a leader loses
-//! followers that live. So a heartbeat that asks for nothing new is answered here, as soon as the
-//! vote for its leader is on disk. openraft gets it all the same, and votes for nobody else then.
+//! A leader counts on each node that has answered its heartbeat for a lease. openraft answers one
+//! only when all that came before it is on disk: where that takes longer than the lease, a leader
+//! loses followers that live. So a heartbeat that asks for nothing new is answered here, as soon as
+//! the vote for its leader is on disk. openraft gets it all the same, and votes for nobody else
+//! then.
 //!
 //! # Invariants
-//! - Whoever was answered here is not voted against for a lease: a change of the vote waits for that
-//!   before it is written down ([`Following::turn`]), and openraft tells nobody of it before. It has
-//!   to wait only where openraft had not come to the heartbeat yet.
+//! - A leader that was answered here is not voted against for a lease: a change of the vote waits
+//!   for that before it is written down ([`Following::turn`]), and openraft tells nobody of it
+//!   before. It has to wait only where openraft had not come to the heartbeat yet.
 //! - An append without entries may also ask what this replica has, when its leader does not know.
 //!   That is answered here only if this replica has said so before, to the same leader.
 
@@ -19,8 +20,8 @@ use tokio::time::Instant;
 
 use crate::raft::{LeaderId, LogId, Vote};
 
-/// Who has voted sends nobody else to the polls for so many times as long as it took to write that
-/// down: others write as much before the leader that comes of it is heard of.
+/// A node that has voted sends nobody else to the polls for so many times as long as it took to
+/// write that down: others write as much before the leader that comes of it is heard of.
 const WRITES_OF_OTHERS: u32 = 4;
 /// But no longer than this: it may have been this process alone that stood still.
 const REST_MAX: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ struct State {
     stored: Option<LogId>,
     /// When it was last answered here.
     told: Option<Instant>,
-    /// Whom this process has last voted for, or is about to.
+    /// The candidate that this process has last voted for, or is about to.
     vote: Option<LeaderId>,
     is_voting: bool,
     rests_until: Option<Instant>,
@@ -78,8 +79,8 @@ impl Following {
     /// openraft has acknowledged to a leader that its log is on disk here up to `last`.
     pub(crate) fn acknowledged(&self, leader: LeaderId, last: Option<LogId>) {
         self.state.send_if_modified(|state| {
-            // It may have voted for another meanwhile. If it has not voted, it has followed this one
-            // since before this process.
+            // It may have voted for another meanwhile. If it has not voted, it has followed this
+            // one since before this process.
             if state.vote.is_some_and(|vote| vote != leader) {
                 return false;
             }
@@ -89,7 +90,8 @@ impl Following {
         });
     }
 
-    /// A leader has handed over that led in this term or an earlier one: it counts on nobody any more.
+    /// A leader has handed over that led in this term or an earlier one: it counts on nobody any
+    /// more.
     pub(crate) fn release(&self, term: u64) {
         self.state.send_if_modified(|state| {
             if state.leader.is_some_and(|leader| leader.term <= term) {

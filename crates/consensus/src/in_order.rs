@@ -1,8 +1,10 @@
 //! Async calls from code that does not wait, done in the order in which they are made.
 //!
-//! The first poll of such a call puts something into a channel, if there is room. tokio has a task give way after 128 operations or
-//! so, and until then its channels answer "not yet", with room or not. Who took that for a full channel would leave the call to
-//! another task, and the next one, made a moment later, would overtake it. So first polls do not count as operations here.
+//! The first poll of such a call puts something into a channel, if there is room. tokio has a task
+//! give way after 128 operations or so, and until then its channels answer "not yet", with room or
+//! not. A caller that took that for a full channel would leave the call to another task, and the
+//! next one, made a moment later, would overtake it. So first polls do not count as operations
+//! here.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -14,12 +16,14 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::coop::unconstrained;
 
-/// Polls a future for the first time, whatever the task has done before. If it is pending, there is something to wait for, and somebody must.
+/// Polls a future for the first time, whatever the task has done before. If it is pending, there is
+/// something to wait for, and somebody must.
 pub(crate) fn begin<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
     pin!(unconstrained(future)).poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// A line of calls, each of which begins when the one before it is done: within [`Self::call`], as long as none has to wait.
+/// A line of calls, each of which begins when the one before it is done: within [`Self::call`], as
+/// long as none has to wait.
 #[derive(Default)]
 pub(crate) struct Line {
     /// Calls behind the one that a task waits for; none if no task does.
@@ -27,7 +31,8 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// Does a call at once, and says what came of it; or leaves it to what is given to `spawn`, now or earlier. The call must not make another on this line.
+    /// Does a call at once, and says what came of it; or leaves it to what is given to `spawn`, now
+    /// or earlier. The call must not make another on this line.
     pub(crate) fn call<T: 'static>(
         self: &Arc<Self>,
         call: impl Future<Output = T> + Send + 'static,
@@ -87,7 +92,7 @@ mod tests {
         assert_eq!(received.try_recv(), Ok(1));
     }
 
-    /// Whoever comes when there is room again stays behind those that have waited for it.
+    /// A call that comes when there is room again stays behind those that have waited for it.
     #[tokio::test]
     async fn calls_keep_their_order_when_some_must_wait() {
         let (sender, mut received) = mpsc::channel(2);

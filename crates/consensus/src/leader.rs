@@ -1,4 +1,5 @@
-//! What the leader does with proposals: one entry for all that wait, and answers when every lease holder has applied it.
+//! The leader's handling of proposals: one entry for all that wait, and answers when every lease
+//! holder has applied it.
 //!
 //! Flow: [`Desk::submit`] takes batches of proposals in the order of their arrival. A few entries are under way at once; what
 //! arrives meanwhile becomes one entry when one of them is done, so that a burst costs one sync. When an entry is applied
@@ -189,7 +190,8 @@ impl Desk {
                 self.write(batch, responds);
             }
             drop(writing);
-            // Whoever came in vain before this lock was given back has left its work in the line.
+            // A caller that came in vain before this lock was given back has left its work in the
+            // line.
             if !self.line.lock().has_work() {
                 return;
             }

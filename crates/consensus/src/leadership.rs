@@ -1,4 +1,5 @@
-//! Who leads, and this node's lease: the task that tells the ledger of this node's elections, and the one that keeps the lease.
+//! Leadership, and this node's lease: the task that tells the ledger of this node's elections, and
+//! the one that keeps the lease.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -123,7 +124,7 @@ impl Core {
                 Some(leader) => {
                     let renewed = tokio::select! {
                         renewed = self.renew_with(leader) => renewed,
-                        // Who is dead answers never, and its successor would at once.
+                        // A dead leader never answers, and its successor would at once.
                         _ = leaders.changed() => continue,
                     };
                     if renewed {
@@ -299,7 +300,7 @@ impl Core {
         }
     }
 
-    /// Whom to ask instead of this node.
+    /// The node to ask instead of this one.
     pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
         let leader = (*self.leader.borrow())?;
         if let Some(known) = self.machine.table().read().node(leader) {

@@ -12,7 +12,7 @@ use warren_model::planted;
 /// This node's lease.
 #[derive(Debug)]
 pub(crate) struct Lease {
-    /// What [`Self::until`] counts from.
+    /// The instant that [`Self::until`] counts from.
     base: Instant,
     /// Nanoseconds after `base` up to which this node may route; 0 if it may not.
     until: AtomicU64,

@@ -11,7 +11,8 @@
 //!   grants are decided under one lock, so an answer after the grant waits for the node, and one before it is named.
 //! - A deposed leader may go on granting and answering for what is left of its quorum ack: what it answers lies before its
 //!   successor's first entry, which is the least that the successor's grants name.
-//! - What a node has applied counts for one start of its process: after a restart it may have applied less.
+//! - A node's applied index counts for one start of its process: after a restart it may have
+//!   applied less.
 //! - Nodes get leases only while they are members, and leave the membership only after their lease has run out.
 //!
 //! Pure: time comes in with each call.
@@ -55,7 +56,7 @@ struct Holder {
     barred: bool,
 }
 
-/// What a node says of itself.
+/// A node's report on itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NodeState {
     /// The start of its process.
@@ -102,8 +103,8 @@ impl<W> Ledger<W> {
         self.lease / 16 + Duration::from_millis(2)
     }
 
-    /// This node was elected. `members` are all that may hold a lease of an earlier leader, `applied` is the entry applied
-    /// last here. What waited under an earlier leadership is returned.
+    /// This node was elected. `members` are all that may hold a lease of an earlier leader,
+    /// `applied` is the entry applied last here. The waiters of an earlier leadership are returned.
     pub(crate) fn lead(
         &mut self,
         leader: LeaderId,
@@ -134,7 +135,7 @@ impl<W> Ledger<W> {
         dropped
     }
 
-    /// This node leads no more. What waited is returned.
+    /// This node leads no more. The waiters are returned.
     pub(crate) fn resign(&mut self) -> Vec<W> {
         self.leading
             .take()

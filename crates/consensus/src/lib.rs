@@ -63,7 +63,8 @@ pub use shards::{
 pub use shared::SharedTable;
 pub use status::{MemberStatus, Status};
 
-/// What the metadata group tells its node. Calls come in the order of the log, from the task that applies it: they must not block.
+/// The metadata group's calls to its node. Calls come in the order of the log, from the task that
+/// applies it: they must not block.
 pub trait Hooks: Send + Sync + 'static {
     /// An entry was applied: the table shows it, and nobody has been told yet.
     fn applied(&self, index: u64, events: &[warren_routing::Event]);

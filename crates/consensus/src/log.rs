@@ -42,10 +42,12 @@ const HAD: &str = "had";
 /// Bytes of entries that are read at once to be applied.
 const APPLY_BYTES_MAX: usize = 4 << 20;
 
-/// Decides, when what this node proposes as leader is about to be stored, whether it is still wanted.
+/// Decides, when what this node proposes as leader is about to be stored, whether it is still
+/// wanted.
 ///
-/// Nobody asks about entries that others send, those that this node once proposed among them: of five voters two may have such an
-/// entry while another leader's takes its place here, and if one of them leads next, it is committed and comes back.
+/// Nobody asks about entries that others send, those that this node once proposed among them: of
+/// five voters two may have such an entry while another leader's takes its place here, and if one
+/// of them leads next, it is committed and comes back.
 pub(crate) trait Gate: Send + Sync + 'static {
     /// False: what this node proposes in this term is stored without its payload from now on.
     fn lets_in(&self, term: u64) -> bool;
@@ -245,7 +247,8 @@ impl Log {
             .collect()
     }
 
-    /// Entries that are committed, and so must be there, as many as are read at once. openraft itself would pass over those that are missing, and count them as applied.
+    /// Entries that are committed, and so must be there, as many as are read at once. openraft
+    /// itself would pass over those that are missing, and count them as applied.
     fn read_committed(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(from, until, APPLY_BYTES_MAX)?;
         if entries.first().map(|first| first.log_id.index) == Some(from) {
@@ -351,7 +354,8 @@ impl RaftLogReader<Types> for Log {
         self.read(start, end, self.read_bytes_max)
     }
 
-    /// Reads committed entries to be applied, piece by piece: what is replayed after a start may be more than fits in memory.
+    /// Reads committed entries to be applied, piece by piece: what is replayed after a start may be
+    /// more than fits in memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -476,9 +480,9 @@ impl RaftLogStorage<Types> for Log {
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
         let record = LogIdRecord::from(through).bytes().map_err(Malformed::io)?;
-        // In order: the purge is not durable before the record. Neither is waited for, since openraft
-        // does nothing else meanwhile, heartbeats included. What a crash leaves is purged when the log
-        // is opened, and a store that has failed says so at the next write.
+        // In order: the purge is not durable before the record. Neither is waited for, since
+        // openraft does nothing else meanwhile, heartbeats included. Entries that a crash leaves
+        // are purged when the log is opened, and a store that has failed says so at the next write.
         self.store
             .put_record(self.group, PURGED, record, Box::new(drop));
         let through = self.base + through.index + 1;
@@ -621,7 +625,8 @@ mod tests {
         }
     }
 
-    /// Whatever of a clearing had become durable when the power went: opened again, the log is whole or empty.
+    /// The log is whole or empty when opened again, however much of a clearing had become durable
+    /// when the power went.
     #[tokio::test]
     async fn a_clearing_that_was_cut_short_is_finished() {
         let mut seed = 1u64;

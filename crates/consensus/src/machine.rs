@@ -1,9 +1,10 @@
 //! The state machine: the routing table in memory, mirrored in the node's state store.
 //!
-//! An applied entry's changes, which proposals it decided, and its log id become visible in the store by one atomic write, and
-//! those of several entries by a common one: the mirror may lag a little and need not be synced, because the synced log
-//! replays what it lacks. A snapshot writes what is outstanding and syncs, and only what is behind a snapshot is purged from
-//! the log. So a restart is: sync, read the state back, and let the group replay the rest.
+//! An applied entry's changes, which proposals it decided, and its log id become visible in the
+//! store by one atomic write, and those of several entries by a common one: the mirror may lag a
+//! little and need not be synced, because the synced log replays what it lacks. A snapshot writes
+//! what is outstanding and syncs, and only what is behind a snapshot is purged from the log. So a
+//! restart is: sync, read the state back, and let the group replay the rest.
 //!
 //! Keys in [`Space::Table`]:
 //! ```text
@@ -64,7 +65,7 @@ pub(crate) struct Machine {
     position: Arc<Mutex<Position>>,
 }
 
-/// What is applied, beside the table.
+/// The applied state, beside the table.
 #[derive(Default)]
 struct Position {
     applied: Option<LogId>,
@@ -72,7 +73,7 @@ struct Position {
     dedup: Dedup,
     /// Changes that the state store lacks, but for the log id.
     outstanding: Vec<Write>,
-    /// What the state store says is applied.
+    /// The last applied entry, according to the state store.
     written: Option<LogId>,
 }
 
@@ -118,7 +119,8 @@ impl Machine {
         hooks: Arc<dyn Hooks>,
         observer: Observer,
     ) -> Result<Self, OpenError> {
-        // What was written but not synced before a crash of the process alone may be visible and yet not durable.
+        // State that was written but not synced before a crash of the process alone may be visible
+        // and yet not durable.
         state.sync()?;
         let restored = restore(
             state

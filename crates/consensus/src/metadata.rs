@@ -52,7 +52,7 @@ impl fmt::Debug for Metadata {
     }
 }
 
-/// What all tasks share.
+/// The state that all tasks share.
 pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) editions: Editions,
@@ -367,7 +367,7 @@ impl Metadata {
         *self.core.leader.borrow()
     }
 
-    /// What can be told of the group now.
+    /// The group's status now.
     #[must_use]
     pub fn status(&self) -> Status {
         self.core.status()
@@ -390,13 +390,13 @@ impl Metadata {
         self.core.kicks[PRESENCE].notify_one();
     }
 
-    /// What this node may do with its data.
+    /// The use that this node may make of its data.
     #[must_use]
     pub fn standing(&self) -> Standing {
         self.core.editions.standing()
     }
 
-    /// [`Self::standing`], to be waited on. Whoever does keeps nothing of this alive.
+    /// [`Self::standing`], to be waited on. The receiver keeps nothing of this alive.
     #[must_use]
     pub fn standings(&self) -> watch::Receiver<Standing> {
         self.core.editions.standings()
@@ -509,7 +509,8 @@ impl Core {
         self.runtime.spawn(self.spawner.scope(task))
     }
 
-    /// Gives entries to openraft within the call: a few are under way at once, so there is room in its queue.
+    /// Gives entries to openraft within the call: a few are under way at once, so there is room in
+    /// its queue.
     fn entry_writer(
         self: &Arc<Self>,
     ) -> Box<dyn Fn(Payload, LeaderId, Then<WriteResult>) + Send + Sync> {
@@ -576,7 +577,7 @@ impl Core {
     }
 }
 
-/// What tells lease, ledger and leader of every applied index.
+/// The observer that tells lease, ledger and leader of every applied index.
 fn observer(
     config: &Config,
     wire: &Arc<WireSlot>,

@@ -1,7 +1,8 @@
 //! openraft's network over the transport: replication with many appends under way, votes, hand-over, snapshots in parts.
 //!
-//! Which classes they take is the group's [`Route`]. Appends of one leader to one node are sent in order and answered in
-//! order; a failed one ends the stream, and openraft starts the next from what the node is known to have.
+//! The group's [`Route`] says which classes they take. Appends of one leader to one node are sent
+//! in order and answered in order; a failed one ends the stream, and openraft starts the next from
+//! what the node is known to have.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -53,8 +54,8 @@ pub(crate) struct Route {
     pub(crate) appends: TrafficClass,
     /// Snapshots.
     pub(crate) snapshots: TrafficClass,
-    /// Whether a commit gets a request of its own. Else followers hear of it with the next append or
-    /// heartbeat, which halves the requests of a group that gets one entry at a time.
+    /// Whether a commit gets a request of its own. Else followers hear of it with the next append
+    /// or heartbeat, which halves the requests of a group that gets one entry at a time.
     pub(crate) announces_commits: bool,
     /// Appends under way to one node.
     pub(crate) appends_max: usize,

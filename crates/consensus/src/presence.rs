@@ -85,8 +85,9 @@ impl Core {
         }
     }
 
-    /// Everyone to be linked with: members, nodes of the table, whose addresses are the newest, and those that are configured. A node that has
-    /// moved tells the others where it is; when all have moved, only their configuration knows, so that its addresses come second.
+    /// Everyone to be linked with: members, nodes of the table, whose addresses are the newest, and
+    /// those that are configured. A node that has moved tells the others where it is; when all have
+    /// moved, only their configuration knows, so that its addresses come second.
     fn peers(&self) -> Vec<PeerAddress> {
         let mut peers: BTreeMap<String, String> = BTreeMap::new();
         {

@@ -36,14 +36,14 @@ const DEADLINE_STEP: Duration = Duration::from_millis(20);
 pub struct Proposed {
     /// The log index at which it was applied.
     pub index: u64,
-    /// What applying it answered.
+    /// The result of applying it.
     pub outcome: Outcome,
 }
 
-/// What a proposal's caller waits for.
+/// The answer that a proposal's caller waits for.
 pub(crate) type Answer = oneshot::Receiver<Result<Proposed, ProposeError>>;
 
-/// What became of each proposal of a batch, or why there is no answer.
+/// The outcome of each proposal of a batch, or why there is no answer.
 pub(crate) type Landing = Result<Vec<Decision>, Failed>;
 
 /// Why there is no answer to a batch.
@@ -80,7 +80,7 @@ struct Line {
     sent: u64,
     /// Counts how often the line was sent from its beginning.
     round: u64,
-    /// Whom to send to; none before the start, after the end, and while no leader is known.
+    /// The node to send to; none before the start, after the end, and while no leader is known.
     leader: Option<NodeId>,
     send: Option<Arc<Send>>,
     /// Nothing is sent before this.

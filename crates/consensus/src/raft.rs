@@ -55,8 +55,8 @@ impl openraft::RaftTypeConfig for Types {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// What an entry carries: in the metadata group an encoded batch of proposals (see [`crate::entry`]), in a shard's whatever
-/// was proposed.
+/// An entry's payload: in the metadata group an encoded batch of proposals (see [`crate::entry`]),
+/// in a shard's whatever was proposed.
 #[derive(Clone)]
 pub(crate) struct Payload {
     bytes: Bytes,
@@ -67,7 +67,7 @@ pub(crate) struct Payload {
 }
 
 impl Payload {
-    /// What this node proposes.
+    /// A payload that this node proposes.
     pub(crate) fn new(bytes: Bytes) -> Self {
         Self {
             bytes,
@@ -76,7 +76,7 @@ impl Payload {
         }
     }
 
-    /// What follows a stored entry's header.
+    /// The payload that follows a stored entry's header.
     pub(crate) fn of_stored(stored: Bytes, header: usize) -> Self {
         Self {
             bytes: stored.slice(header..),

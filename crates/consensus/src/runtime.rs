@@ -1,6 +1,6 @@
 //! The runtime that openraft runs on: tokio, with more patience.
 //!
-//! openraft gives up a vote after the least election timeout. Whoever votes writes that down first,
+//! openraft gives up a vote after the least election timeout. A voter writes its vote down first,
 //! and a disk that is slow takes longer: nobody would ever be elected. The network has deadlines of
 //! its own for all that openraft asks of other nodes.
 

@@ -1,4 +1,4 @@
-//! What this node answers to others, and what it takes note of.
+//! This node's handling of other nodes' requests and messages.
 //!
 //! Calls come from the transport's tasks and return at once. Appends reach openraft in the order of their arrival: each is
 //! handed over within the call, and only its answer is awaited elsewhere.
@@ -253,7 +253,7 @@ impl Core {
         }
     }
 
-    /// What this node tells one that belongs to no cluster.
+    /// This node's answer to one that belongs to no cluster.
     fn standing(&self) -> Reply {
         let cluster = self
             .machine

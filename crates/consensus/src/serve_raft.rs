@@ -1,8 +1,9 @@
-//! What a group of whatever machine answers to its leader and to candidates.
+//! A group's answers to its leader and to candidates, for any state machine.
 //!
-//! Each function's future hands the request to openraft when it is first polled, so requests that are polled in the order of
-//! their arrival reach openraft in this order. Its queue has room for them: it takes tens of thousands, and a leader has no more
-//! than some dozens under way to one node.
+//! Each function's future hands the request to openraft when it is first polled, so requests that
+//! are polled in the order of their arrival reach openraft in this order. Its queue has room for
+//! them: it takes tens of thousands, and a leader has no more than some dozens under way to one
+//! node.
 
 use std::future::Future;
 use std::sync::Arc;

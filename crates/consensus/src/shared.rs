@@ -23,7 +23,7 @@ pub struct SharedTable {
     recent: Mutex<RecentChanges>,
 }
 
-/// What changed here, and may not have changed yet on every node that routes.
+/// Changes applied here that may not be applied yet on every node that routes.
 ///
 /// Only the answer to a proposal says that it has: the leader holds that back until all have applied its entry, and so all before it.
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! What can be told of the metadata group, for people and for tests.
+//! The status of the metadata group, for people and for tests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub struct Status {
     pub committed_index: Option<u64>,
     /// The first index that is still in this node's log, if anything was purged.
     pub purged_index: Option<u64>,
-    /// What all nodes know.
+    /// The cluster's level, which all nodes know.
     pub level: Level,
     /// Whether this node may route.
     pub lease_held: bool,

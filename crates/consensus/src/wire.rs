@@ -1,4 +1,4 @@
-//! What the nodes of a group say to each other, and the little that this crate needs of a transport.
+//! The messages between the nodes of a group, and the little that this crate needs of a transport.
 //!
 //! A request's head is a byte with its [`Level`] and a [`Request`] archive, a message's a version byte and a [`Note`], a reply's a [`Reply`]; bulk
 //! carries log entries ([`pack_entries`]) or records of a snapshot ([`pack_record`]). Everything is validated on arrival.
@@ -162,7 +162,7 @@ pub(crate) enum Request {
     Release { incarnation: Incarnation },
     /// Up to where must be applied to see everything that is acknowledged?
     ReadIndex,
-    /// What are you? Asked by a node that belongs to no cluster.
+    /// Asks for the receiver's standing. Sent by a node that belongs to no cluster.
     Probe,
     /// May the sending node found a cluster of exactly these nodes?
     Promise { names: Vec<String> },
@@ -181,7 +181,7 @@ pub(crate) enum Group {
     Shard(ShardId),
 }
 
-/// What the bulk of an append to a shard's group is.
+/// The form of the bulk of an append to a shard's group.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BulkForm {
     /// Made by [`pack_entries`].
@@ -222,7 +222,7 @@ impl Group {
     }
 }
 
-/// What a candidate says of itself.
+/// A candidate's request for a vote.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
 pub(crate) struct Candidacy {
     pub(crate) vote: VoteRecord,
@@ -230,7 +230,7 @@ pub(crate) struct Candidacy {
     pub(crate) transfer: bool,
 }
 
-/// What completes a snapshot.
+/// The message that completes a snapshot.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) struct SnapshotEnd {
     pub(crate) vote: VoteRecord,
@@ -275,7 +275,7 @@ pub(crate) enum Reply {
     SnapshotPart,
     /// The snapshot was judged; the vote tells whether it was installed.
     Snapshot { vote: VoteRecord },
-    /// What became of each proposal.
+    /// The outcome of each proposal.
     Proposed { results: Vec<Decision> },
     /// The answering node does not lead.
     NotLeader { leader: Option<LeaderHint> },
@@ -308,7 +308,7 @@ pub(crate) struct Grant {
     pub(crate) must_apply: u64,
 }
 
-/// Whom to ask instead.
+/// The node to ask instead.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LeaderHint {
     pub(crate) node: NodeId,

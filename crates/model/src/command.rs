@@ -7,7 +7,8 @@ use crate::definition::Definition;
 use crate::ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Queues that one import may declare. What an entry of the log creates is numbered with 16 bits; other commands of the entry need numbers, too.
+/// Queues that one import may declare. The objects that an entry of the log creates are numbered
+/// with 16 bits; other commands of the entry need numbers, too.
 pub const IMPORTED_QUEUES_MAX: usize = 50_000;
 
 /// A change of the replicated table.
@@ -73,7 +74,8 @@ pub enum Command {
     },
     /// queue.declare that is not passive.
     DeclareQueue(DeclareQueue),
-    /// queue.delete by name. What `if-unused` and `if-empty` ask is settled with the queue's owner before this is proposed.
+    /// queue.delete by name. The conditions `if-unused` and `if-empty` are checked with the queue's
+    /// owner before this is proposed.
     DeleteQueue {
         /// Virtual host.
         vhost: String,
@@ -81,7 +83,7 @@ pub enum Command {
         name: String,
         /// When given, only this life of the queue is meant; another one is left alone (outcome as for a missing queue).
         only: Option<QueueId>,
-        /// Who asks: an exclusive queue of another session is refused (405).
+        /// The session that asks: an exclusive queue of another session is refused (405).
         session: SessionId,
     },
     /// queue.bind and exchange.bind.
@@ -102,10 +104,11 @@ pub enum Command {
     },
     /// Says which nodes are to hold replicas of shards. The first placement of a shard founds its group.
     PlaceShards {
-        /// What changes; other shards stay as they are.
+        /// The placements that change; other shards stay as they are.
         placements: Vec<Placement>,
     },
-    /// Creates or replaces a policy or an operator policy. What it applies to follows at once.
+    /// Creates or replaces a policy or an operator policy. The queues and exchanges that it applies
+    /// to follow at once.
     PutPolicy(Policy),
     /// Takes a policy away. One that is not there is fine.
     DeletePolicy {
@@ -150,7 +153,7 @@ pub enum Command {
     SetVhostDetails {
         /// The virtual host.
         vhost: String,
-        /// What is said of it from now on.
+        /// Its details from now on.
         details: VhostDetails,
     },
     /// Creates or replaces a parameter of a virtual host.
@@ -195,10 +198,10 @@ pub enum Command {
     Barrier,
 }
 
-/// What is said of a virtual host.
+/// The descriptive details of a virtual host.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct VhostDetails {
-    /// What it is for.
+    /// Its purpose.
     pub description: String,
     /// Tags, for people.
     pub tags: Vec<String>,
@@ -206,18 +209,18 @@ pub struct VhostDetails {
     pub default_queue_type: Option<String>,
 }
 
-/// What identifies a parameter of a virtual host.
+/// The key of a parameter of a virtual host.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ParameterKey {
     /// The virtual host.
     pub vhost: String,
-    /// Whose parameter it is: a plugin's, a tool's.
+    /// The component that it belongs to: a plugin, a tool.
     pub component: String,
     /// Name.
     pub name: String,
 }
 
-/// What virtual hosts can have too many of.
+/// A kind of limit on a virtual host.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum VhostLimit {
     /// Client connections.
@@ -226,7 +229,7 @@ pub enum VhostLimit {
     MaxQueues,
 }
 
-/// What users can have too many of.
+/// A kind of limit on a user.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum UserLimit {
     /// Client connections.
@@ -244,8 +247,8 @@ pub struct Placement {
     pub replicas: Vec<NodeId>,
 }
 
-/// What routing keys a user may use with one topic exchange; without such a record, any. Patterns are regular expressions in which `{username}` and
-/// `{vhost}` stand for what they say.
+/// The routing keys that a user may use with one topic exchange; without such a record, any.
+/// Patterns are regular expressions in which `{username}` and `{vhost}` stand for what they say.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct TopicPermission {
     /// The user.
@@ -271,7 +274,7 @@ pub struct Policy {
     pub name: String,
     /// Regular expression over names.
     pub pattern: String,
-    /// What it applies to.
+    /// The kinds of objects that it applies to.
     pub apply_to: ApplyTo,
     /// Of several that match the one with the greatest priority applies.
     pub priority: i64,
@@ -279,7 +282,7 @@ pub struct Policy {
     pub definition: Vec<u8>,
 }
 
-/// What a policy applies to.
+/// The kinds of objects that a policy applies to.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApplyTo {
     /// Queues and exchanges.
@@ -337,7 +340,8 @@ pub enum PasswordHashing {
     Argon2id,
 }
 
-/// What a user may do in a virtual host: three regular expressions over resource names, RabbitMQ's form.
+/// A user's permissions in a virtual host: three regular expressions over resource names,
+/// RabbitMQ's form.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Permission {
     /// The user.
@@ -388,7 +392,7 @@ pub struct DeclareQueue {
     pub server_named: bool,
     /// Raw field table entries.
     pub arguments: Vec<u8>,
-    /// Who declares.
+    /// The session that declares.
     pub session: SessionId,
     /// Where its contents are to live, chosen by the proposing node. A place on a node incarnation that is not up is refused as [`crate::Outcome::Retry`].
     pub place: Place,
@@ -418,11 +422,11 @@ pub struct Binding {
     pub key: Vec<u8>,
     /// Raw field table entries.
     pub arguments: Vec<u8>,
-    /// Who asks: an exclusive queue of another session is refused (405).
+    /// The session that asks: an exclusive queue of another session is refused (405).
     pub session: SessionId,
 }
 
-/// What a binding leads to.
+/// The queue or exchange that a binding leads to.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Destination {
     /// A queue, by name.

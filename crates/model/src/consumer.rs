@@ -1,4 +1,4 @@
-//! What a session and a queue's owner say to each other about a consumer.
+//! The messages between a session and a queue's owner about a consumer.
 
 use crate::command::Place;
 use crate::ids::{QueueId, SessionId};
@@ -50,7 +50,7 @@ pub struct Terms {
     pub no_ack: bool,
 }
 
-/// What a consumer does with messages that it holds.
+/// The ways in which a consumer settles messages that it holds.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Settlement {
     /// Done with: they are gone.
@@ -75,14 +75,15 @@ pub struct Credit {
 }
 
 impl Credit {
-    /// What a message costs besides its record.
+    /// The cost of a message besides its record.
     pub const OVERHEAD: u32 = 64;
-    /// What a consumer starts with: enough to keep a socket busy while credit comes back, little enough that a client which does not read costs little.
+    /// A consumer's initial credit: enough to keep a socket busy while credit comes back, little
+    /// enough that a client which does not read costs little.
     pub const WINDOW: Credit = Credit {
         bytes: 2 * 1024 * 1024,
     };
 
-    /// What one record of `len` bytes costs.
+    /// The cost of one record of `len` bytes.
     #[inline]
     pub fn cost(len: u32) -> i64 {
         i64::from(len) + i64::from(Self::OVERHEAD)

@@ -15,18 +15,18 @@ pub enum Definition {
         /// Name.
         name: String,
     },
-    /// What is said of a virtual host.
+    /// The details of a virtual host.
     VhostDetails {
         /// The virtual host.
         vhost: String,
-        /// What is said of it from now on.
+        /// Its details from now on.
         details: VhostDetails,
     },
     /// A user.
     User(User),
-    /// What a user may do in a virtual host.
+    /// A user's permissions in a virtual host.
     Permission(Permission),
-    /// What routing keys a user may use with a topic exchange.
+    /// The routing keys that a user may use with a topic exchange.
     TopicPermission(TopicPermission),
     /// An exchange.
     Exchange(DeclareExchange),
@@ -122,7 +122,7 @@ impl TryFrom<Command> for Definition {
     }
 }
 
-/// What it is about, for people.
+/// Names the defined object, for people.
 impl fmt::Display for Definition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -91,7 +91,7 @@ impl std::ops::BitOr for Flags {
     }
 }
 
-/// What a queue reads of a record.
+/// The fields of a record that a queue reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Head {
     /// Bytes of the body.
@@ -107,7 +107,8 @@ pub struct Head {
 }
 
 impl Head {
-    /// Reads a record. One that is malformed has nothing special: its consumer's session reports it.
+    /// Reads a record. One that is malformed has nothing special: its consumer's session reports
+    /// it.
     #[inline]
     pub fn of(record: &[u8]) -> Self {
         let Ok(message) = Message::read(record, 0) else {

@@ -1,8 +1,10 @@
 //! Levels: what nodes of different releases may write and say to each other while a cluster is upgraded node by node.
 //!
-//! A release knows all levels up to [`Level::NEWEST`]. A cluster has one, too, which is part of the table: it rises when all nodes know
-//! more, and never falls. What a level has brought is written and sent only once the cluster has come to it, so that a node of an
-//! older release never meets what it cannot read; a node that knows less than its cluster's level is not let in any more.
+//! A release knows all levels up to [`Level::NEWEST`]. A cluster has one, too, which is part of the
+//! table: it rises when all nodes know more, and never falls. The forms that a level has brought
+//! are written and sent only once the cluster has come to it, so that a node of an older release
+//! never meets what it cannot read; a node that knows less than its cluster's level is not let in
+//! any more.
 //!
 //! | level | brought |
 //! |---|---|
@@ -11,8 +13,8 @@
 //! | 3 | two nodes that both know it tell each other which editions of their data there are; the patterns of policies may look around; a policy passes over queues whose type lacks one of its keys; direct replies; queues obey their rules |
 //! | 4 | [`Command::Barrier`]; calls between lanes say their version; records with a long head; entries say why messages left or came back; the times of unused queues and held messages outlive a leader |
 //!
-//! Whoever adds a command or a request gives it the next level, in the release that brings it. A form that is there never changes:
-//! `golden` tests hold it to its bytes.
+//! A new command or request gets the next level, in the release that brings it. A form that is
+//! there never changes: `golden` tests hold it to its bytes.
 
 use crate::command::Command;
 use crate::{QueueId, SessionId};
@@ -22,7 +24,7 @@ use crate::{QueueId, SessionId};
 pub struct Level(pub u8);
 
 impl Level {
-    /// What every release knows.
+    /// The level that every release knows.
     pub const FIRST: Level = Level(1);
     /// The newest that this release knows.
     pub const NEWEST: Level = Level(4);

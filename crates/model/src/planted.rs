@@ -23,7 +23,7 @@ macro_rules! bugs {
                 }
             }
 
-            /// What it does.
+            /// A description of the bug's effect.
             pub fn what(self) -> &'static str {
                 match self {
                     $(Self::$bug => $what,)*

@@ -1,6 +1,7 @@
 //! A queue's rules: its arguments, its policy and its operator policy as one typed value.
 //!
-//! The routing table merges them; the queue's leader obeys them. The default is a queue without any.
+//! The routing table merges them; the queue's leader obeys them. The default is a queue without
+//! any.
 
 /// How a queue treats its messages and consumers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -17,7 +18,7 @@ pub struct Rules {
     pub length_max: Option<u64>,
     /// Body bytes of ready messages at most.
     pub bytes_max: Option<u64>,
-    /// What happens at those two limits.
+    /// The queue's behaviour at those two limits.
     pub overflow: Overflow,
     /// Where messages go that die.
     pub dead_letters: Option<DeadLetters>,
@@ -35,7 +36,7 @@ pub struct Rules {
     pub single_active_consumer: bool,
 }
 
-/// What a full queue does.
+/// The behaviour of a full queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Overflow {
     /// The message that would be delivered next dies.
@@ -58,7 +59,7 @@ pub struct DeadLetters {
     pub strategy: Option<Strategy>,
 }
 
-/// What becomes of dead letters that their targets do not take.
+/// The treatment of dead letters that their targets do not take.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Strategy {
     /// They are dropped.
@@ -88,7 +89,8 @@ const QUORUM_PRIORITY_MAX: u8 = 31;
 
 impl Rules {
     /// The priority that a message with this property has in the queue, counted from that of one
-    /// without it. So messages that came before the queue had its rules stay in line with later ones.
+    /// without it. So messages that came before the queue had its rules stay in line with later
+    /// ones.
     #[inline]
     pub fn priority(&self, property: Option<u8>) -> i16 {
         match (self.quorum, self.priority_max) {

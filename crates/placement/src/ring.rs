@@ -31,7 +31,7 @@ pub struct Vnode {
     pub up: bool,
 }
 
-/// What a change of the ring does to one shard.
+/// The effect of a change of the ring on one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The shard.
@@ -145,7 +145,8 @@ impl Ring {
         shares
     }
 
-    /// What going from this ring to `other` changes, shard by shard: the owner, and which [`REPLICAS`] members hold it.
+    /// The changes from this ring to `other`, shard by shard: the owner, and which [`REPLICAS`]
+    /// members hold it.
     pub fn plan(&self, other: &Ring, shards: u16) -> Vec<Move> {
         let moves = (0..shards).map(ShardId).map(|shard| {
             let (before, after) = (

@@ -1,4 +1,5 @@
-//! What a million bindings cost: memory a binding, time to bind, to route, to restore and to delete. Run with `--release`; arguments: how many, and `direct`, `topic` or `both`.
+//! The cost of a million bindings: memory a binding, time to bind, to route, to restore and to
+//! delete. Run with `--release`; arguments: how many, and `direct`, `topic` or `both`.
 //!
 //! Memory is the process's resident set before and after (Linux), so it counts everything: allocator, indexes, spare capacity.
 
@@ -174,7 +175,7 @@ fn bind(mix: Mix, i: u64) -> Command {
     })
 }
 
-/// What choosing among many destinations of an x-consistent-hash exchange costs.
+/// Measures the cost of choosing among many destinations of an x-consistent-hash exchange.
 fn hash_exchange(destinations: u64) {
     let mut table = Table::new();
     let found = Command::FoundCluster {

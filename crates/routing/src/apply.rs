@@ -8,12 +8,13 @@ use warren_model::{Command, Level, NodeId, Outcome, QueueId, ShardId};
 /// Ids of queues that an entry can give.
 const IDS: usize = 1 << 16;
 
-/// What applying entries did besides answering: appended to, so that several entries can share one.
+/// The effects of applying entries, besides the answers: appended to, so that several entries can
+/// share one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// Record changes in the order in which they happened; a key may occur more than once.
     pub changes: Vec<Change>,
-    /// What others have to act on.
+    /// The events that others have to act on.
     pub events: Vec<Event>,
 }
 
@@ -92,7 +93,8 @@ pub enum Event {
 }
 
 impl Table {
-    /// Applies one log entry's commands in order. What happens depends on the table and the entry alone.
+    /// Applies one log entry's commands in order. The result depends on the table and the entry
+    /// alone.
     ///
     /// An import whose queues do not find enough ids left in the entry is answered with [`Outcome::Retry`].
     ///

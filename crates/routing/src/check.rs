@@ -19,10 +19,10 @@ use warren_model::{Outcome, Refusal, SessionId};
 /// Names that clients do not give.
 const RESERVED: &str = "amq.";
 
-/// What a command would do to this table.
+/// The effect that a command would have on this table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// Nothing: things are as asked already. What the command would answer.
+    /// Nothing: things are as asked already. Carries the answer that the command would give.
     Equivalent(Outcome),
     /// It would succeed and change the table.
     New,
@@ -47,7 +47,8 @@ pub(crate) fn unknown_type(kind: &str) -> Refusal {
     Refusal::precondition_failed(format!("unknown exchange type '{kind}'"))
 }
 
-/// What is wrong with an exchange's declaration whoever asks: RabbitMQ looks at this before permissions.
+/// Finds the errors in an exchange's declaration that do not depend on who asks: RabbitMQ looks at
+/// these before permissions.
 ///
 /// # Errors
 /// 406 for an unknown type, 403 for the default exchange.
@@ -123,7 +124,7 @@ pub fn binding_record(binding: &Binding) -> Result<Vec<u8>, Refusal> {
 }
 
 impl Table {
-    /// What declaring an exchange would do.
+    /// The effect that declaring an exchange would have.
     pub fn check_exchange(&self, declare: &DeclareExchange) -> Check {
         Check::from(self.try_exchange(declare))
     }
@@ -173,7 +174,8 @@ impl Table {
         Ok(Check::Equivalent(Outcome::Done))
     }
 
-    /// What declaring a queue would do. Whether its place is still good is not looked at.
+    /// The effect that declaring a queue would have. Whether its place is still good is not looked
+    /// at.
     pub fn check_queue(&self, declare: &DeclareQueue) -> Check {
         Check::from(self.try_queue(&self.with_default_type(declare)))
     }
@@ -230,7 +232,7 @@ impl Table {
         }))
     }
 
-    /// What queue.bind or exchange.bind would do.
+    /// The effect that queue.bind or exchange.bind would have.
     pub fn check_bind(&self, binding: &Binding) -> Check {
         Check::from(self.try_bind(binding))
     }
@@ -255,7 +257,8 @@ impl Table {
         }
     }
 
-    /// What queue.unbind or exchange.unbind would do. What is not there needs no unbinding: missing ends are no error.
+    /// The effect that queue.unbind or exchange.unbind would have. An absent binding needs no
+    /// unbinding: missing ends are no error.
     pub fn check_unbind(&self, binding: &Binding) -> Check {
         Check::from(self.find_binding(binding).map(|known| match known {
             Some(_) => Check::New,

@@ -286,7 +286,7 @@ impl Table {
             destination,
             destination_name: &destination_name,
             key,
-            // Whoever calls has parsed them.
+            // The caller has parsed them.
             arguments: warren_protocol::Table::parse(arguments).unwrap_or_default(),
         };
         exchange.matcher.add(

@@ -1,4 +1,5 @@
-//! What a record says, for people who compare tables: its kind and its fields by name, without secrets.
+//! A description of a record, for people who compare tables: its kind and its fields by name,
+//! without secrets.
 
 use crate::record::{BadTable, QueueValue, Record};
 use warren_model::NodeId;

@@ -32,7 +32,7 @@ pub struct Step {
     pub bindings: Vec<BindingExplanation>,
     /// The alternate exchange that it names.
     pub alternate: Option<String>,
-    /// What came of the alternate exchange, in words.
+    /// The outcome at the alternate exchange, in words.
     pub alternate_outcome: Option<&'static str>,
 }
 

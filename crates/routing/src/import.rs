@@ -1,7 +1,9 @@
 //! Imports: many definitions in one command, all of them or none.
 //!
-//! Flow: each definition is carried out as the command of its name would be, so what a later one needs may come before it in the same import. What takes it
-//! back is noted first. If one is refused, all before it are taken back in reverse order, and neither changes nor events of any of them are told to anybody.
+//! Flow: each definition is carried out as the command of its name would be, so what a later one
+//! needs may come before it in the same import. Its undo step is noted first. If one is refused,
+//! all before it are taken back in reverse order, and neither changes nor events of any of them are
+//! told to anybody.
 //! Cost: that of the single commands; beside it a note for each definition that is new.
 
 use crate::apply::Applied;
@@ -10,7 +12,7 @@ use crate::table::Table;
 use warren_model::command::{Binding, TopicPermission};
 use warren_model::{Command, Definition, Outcome, QueueId, Refusal};
 
-/// What a definition would do to the table.
+/// The effect that a definition would have on the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     /// Make something new.
@@ -21,7 +23,7 @@ pub enum Effect {
     Nothing,
 }
 
-/// What takes a definition back.
+/// The step that takes a definition back.
 enum Undo<'a> {
     Command(Command),
     /// Unlike an unbind, it spares an exchange that loses its last binding: that one was there before.
@@ -111,7 +113,8 @@ impl Table {
         .map(|()| Outcome::Done)
     }
 
-    /// What takes a definition back that is about to be made; none if it makes nothing new, or will be refused.
+    /// The undo step of a definition that is about to be made; none if it makes nothing new, or
+    /// will be refused.
     fn undo_of<'a>(&self, definition: &'a Definition) -> Option<Undo<'a>> {
         let command = match definition {
             Definition::Vhost { name } => match self.find_vhost(name) {
@@ -232,8 +235,8 @@ impl Table {
         }
     }
 
-    /// How an exchange or a queue that is there differs from its definition; none if it does not, or
-    /// is not there.
+    /// How an exchange or a queue that is there differs from its definition; none if it does not,
+    /// or is not there.
     pub fn differs(&self, definition: &Definition) -> Option<Refusal> {
         let check = if let Definition::Exchange(new) = definition {
             self.exchange(&new.vhost, &new.name)?;
@@ -250,7 +253,7 @@ impl Table {
         }
     }
 
-    /// What a definition would do, if it is not refused.
+    /// The effect that a definition would have, if it is not refused.
     pub fn effect(&self, definition: &Definition) -> Effect {
         let put = |before: Option<bool>| match before {
             None => Effect::Creates,

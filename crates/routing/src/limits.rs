@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use warren_model::Refusal;
 use warren_model::command::{UserLimit, VhostLimit};
 
-/// What is limited, and to how many. A negative number is kept and sets no bound.
+/// The bound for each kind of limit. A negative number is kept and sets no bound.
 pub type Limits<L> = BTreeMap<L, i64>;
 
 /// Sets or takes away one limit. Returns what was there before, if that changes anything.

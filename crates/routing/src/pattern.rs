@@ -47,7 +47,7 @@ impl Pattern {
             .delegate_size_limit(bytes_max)
             .backtrack_limit(TRIES_MAX)
             .build();
-        // What is wrong is shown best by the first one, with its place in the text.
+        // The first engine's error shows the mistake best, with its place in the text.
         let regex = trying.map_err(|_| BadPattern(error.to_string()))?;
         Ok(Self(Kind::Trying(Box::new(regex))))
     }

@@ -1,13 +1,16 @@
 //! Policies: arguments for all queues and exchanges of a virtual host whose names match, and operator policies, which bound them.
 //!
-//! Of the policies that match an object the one with the greatest priority applies, whole; among equals the one whose name comes first. The same goes for
-//! operator policies. Where both set a key, the lower number applies if the key is a bound ([`BOUNDS`]), the higher one if it is a least one ([`LEAST`]), else
-//! what the operator says. A policy with a key that a queue's type lacks does not match the queue.
-//! What is derived from policies is kept as they change, so that routing does not ask for them: an exchange's alternate exchange, and how many replicas a
-//! quorum queue asks for. A new key that acts on routing or placement is kept alike in [`Table::policies_changed`]; one that acts on a queue's contents is
-//! part of its [`Table::rules`].
-//! Cost: while any policy of a virtual host has such a key, a change of its policies takes a look at each of its exchanges or queues; a declare looks at the
-//! virtual host's policies.
+//! Of the policies that match an object the one with the greatest priority applies, whole; among
+//! equals the one whose name comes first. The same goes for operator policies. Where both set a
+//! key, the lower number applies if the key is a bound ([`BOUNDS`]), the higher one if it is a
+//! least one ([`LEAST`]), else what the operator says. A policy with a key that a queue's type
+//! lacks does not match the queue. Values derived from policies are kept as they change, so that
+//! routing does not ask for them: an exchange's alternate exchange, and how many replicas a quorum
+//! queue asks for. A new key that acts on routing or placement is kept alike in
+//! [`Table::policies_changed`]; one that acts on a queue's contents is part of its
+//! [`Table::rules`].
+//! Cost: while any policy of a virtual host has such a key, a change of its policies takes a look
+//! at each of its exchanges or queues; a declare looks at the virtual host's policies.
 
 use crate::apply::{Applied, Event};
 use crate::exchange::Exchange;
@@ -68,7 +71,7 @@ const CLASSIC_KEYS: [&str; 8] = [
 /// A pattern's compiled size.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// What policies say of one queue or exchange.
+/// The policies in effect for one queue or exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Effective<'a> {
     /// The policy that applies.
@@ -441,7 +444,7 @@ impl Table {
         self.policies(vhost, operator).find(|p| p.name == name)
     }
 
-    /// What policies say of an exchange. The default exchange has none.
+    /// The policies in effect for an exchange. The default exchange has none.
     pub fn policy_of_exchange(&self, vhost: &str, name: &str) -> Effective<'_> {
         match self.find_vhost(vhost) {
             Some(number) if !name.is_empty() => {
@@ -452,7 +455,7 @@ impl Table {
         }
     }
 
-    /// What policies say of a queue of this type.
+    /// The policies in effect for a queue of this type.
     pub fn policy_of_queue(&self, vhost: &str, name: &str, kind: &str) -> Effective<'_> {
         let number = self.find_vhost(vhost);
         number.map_or_else(Effective::default, |number| {

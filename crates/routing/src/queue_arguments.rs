@@ -112,7 +112,7 @@ const STREAM_ONLY: [&str; 4] = [
     "x-initial-cluster-size",
 ];
 
-/// What a bad value is, in the form in which Erlang prints RabbitMQ's reason.
+/// The reason why a value is bad, in the form in which Erlang prints RabbitMQ's reason.
 type Reason = String;
 
 fn find_type(name: &[u8]) -> Option<&'static QueueType> {

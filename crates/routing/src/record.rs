@@ -60,7 +60,7 @@ pub enum BadTable {
     Damaged {
         /// The record's key, escaped.
         key: String,
-        /// What is wrong with it.
+        /// Its defect.
         what: &'static str,
     },
     /// It refers to a definition that is not there, or stands there twice.
@@ -68,7 +68,7 @@ pub enum BadTable {
     Unfit {
         /// The record's key, escaped.
         key: String,
-        /// What is missing or doubled.
+        /// The item that is missing or doubled.
         what: &'static str,
     },
 }

@@ -34,7 +34,7 @@ pub struct Route {
     pub queues: Vec<Target>,
     /// Whether the result depends on the exchange and the keys alone, so that it may be kept for as long as the table does not change.
     pub cacheable: bool,
-    /// Those of the queues that lie behind an exchange of the type `x-delayed-message`.
+    /// The queues among them that lie behind an exchange of the type `x-delayed-message`.
     delayed: Vec<QueueId>,
     delaying: Vec<u32>,
     hits: Vec<End>,

@@ -139,7 +139,7 @@ impl Table {
         self.epoch
     }
 
-    /// What all nodes of the cluster know. It never falls.
+    /// The cluster's level, which all its nodes know. It never falls.
     pub fn level(&self) -> Level {
         self.level.unwrap_or(Level::FIRST)
     }
@@ -371,7 +371,7 @@ mod tests {
         }
     }
 
-    /// Whatever comes and goes, nothing of it stays in memory.
+    /// Objects that come and go leave nothing in memory.
     #[test]
     fn unbinding_and_deleting_leave_nothing_behind() {
         let mut table = Table::new();

@@ -135,7 +135,7 @@ impl Table {
         self.topic_permissions.values().flat_map(BTreeMap::values)
     }
 
-    /// What routing keys a user may use with an exchange, if there is anything that says so.
+    /// The routing keys that a user may use with an exchange, if a permission says so.
     pub fn topic_permission(
         &self,
         user: &str,

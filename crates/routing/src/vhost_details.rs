@@ -1,4 +1,4 @@
-//! What is said of virtual hosts, and the type that they give to queues.
+//! The details of virtual hosts, and the type that they give to queues.
 //!
 //! As in RabbitMQ, the default type becomes an argument of a queue whose declaration names no type, if such a queue can be of that type. So a queue keeps
 //! its type when the default changes, and a declaration that names none is compared as if it named the present default.
@@ -74,7 +74,7 @@ impl Table {
         })
     }
 
-    /// What is said of a virtual host.
+    /// The details of a virtual host.
     pub fn vhost_details(&self, name: &str) -> Option<&VhostDetails> {
         Some(&self.vhosts[self.find_vhost(name)?].details)
     }
@@ -97,7 +97,7 @@ impl Table {
         let kind = details.default_queue_type.as_deref()?;
         let [durable, exclusive, auto_delete] = flags;
         let suits = queue_arguments::suits(kind, durable, exclusive, auto_delete);
-        // What is malformed is refused elsewhere.
+        // Malformed arguments are refused elsewhere.
         let names_none = arguments::parse(arguments).is_ok_and(|table| table.get(TYPE).is_none());
         (suits && names_none).then_some(kind)
     }

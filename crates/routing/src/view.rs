@@ -125,7 +125,7 @@ impl Table {
         self.shards.iter().map(|(shard, node)| (*shard, *node))
     }
 
-    /// Whom a shard was given to, if it was.
+    /// The node that a shard was given to, if it was.
     pub fn shard_override(&self, shard: ShardId) -> Option<NodeId> {
         self.shards.get(&shard).copied()
     }
@@ -155,7 +155,7 @@ impl Table {
         self.users.values()
     }
 
-    /// What a user may do in a virtual host.
+    /// A user's permissions in a virtual host.
     pub fn permission(&self, user: &str, vhost: &str) -> Option<&Permission> {
         self.permissions.get(user)?.get(vhost)
     }
@@ -391,8 +391,9 @@ impl Table {
     }
 }
 
-/// What tells a binding apart from others of the same two ends, in URLs: the percent-encoded key, `~` if that is empty, and a
-/// hash of the canonical arguments if there are any, as RabbitMQ's HTTP API names them (its hash is another one).
+/// The name that tells a binding apart from others of the same two ends, in URLs: the
+/// percent-encoded key, `~` if that is empty, and a hash of the canonical arguments if there are
+/// any, as RabbitMQ's HTTP API names them (its hash is another one).
 pub fn properties_key(key: &[u8], arguments: &[u8]) -> String {
     let mut out = String::new();
     for byte in key {

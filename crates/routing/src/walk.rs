@@ -33,9 +33,9 @@ pub struct BindingCopy {
 pub enum Wanted<'a> {
     /// All.
     All,
-    /// Those from an exchange.
+    /// The bindings from an exchange.
     From(&'a str),
-    /// Those that lead to a queue or exchange.
+    /// The bindings that lead to a queue or exchange.
     To(&'a Destination),
 }
 
@@ -50,7 +50,7 @@ pub struct Walk<'a> {
     copies: Vec<BindingCopy>,
 }
 
-/// What is wanted, by its slot.
+/// The wanted virtual host, source or destination, by its slot.
 #[derive(Clone, Copy)]
 enum Slot {
     Vhost(u32),
@@ -70,7 +70,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// What was copied, in no order. Once sorted, equal ones are one.
+    /// The copied bindings, in no order. Once sorted, equal ones are one.
     pub fn copies(self) -> Vec<BindingCopy> {
         self.copies
     }
@@ -87,7 +87,7 @@ impl Table {
             walk.next = 0;
             walk.copies.clear();
         }
-        // What went away meanwhile has no bindings any more.
+        // An object that went away meanwhile has no bindings any more.
         let Some(slot) = self.slot_of(walk.vhost, walk.wanted) else {
             return false;
         };

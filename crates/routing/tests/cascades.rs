@@ -1,4 +1,4 @@
-//! What goes along with what is deleted (A11, A29, A35), nodes and virtual hosts included.
+//! Cascading deletes (A11, A29, A35), of nodes and virtual hosts too.
 
 #![allow(clippy::unwrap_used)]
 

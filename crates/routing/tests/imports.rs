@@ -142,7 +142,7 @@ fn all(version: &str) -> Vec<Definition> {
     ]
 }
 
-/// What no table takes.
+/// A definition that no table takes.
 fn bad() -> Definition {
     Definition::Binding(binding("none", "", "q"))
 }

@@ -163,7 +163,7 @@ fn declare_queue() -> impl Strategy<Value = Command> {
     )
 }
 
-/// What makes a command that sets a limit.
+/// Constructors of commands that set a limit.
 fn limited() -> impl Strategy<Value = fn(Option<i64>) -> Command> {
     fn queues(value: Option<i64>) -> Command {
         Command::SetVhostLimit {
@@ -482,7 +482,7 @@ proptest! {
         prop_assert_eq!(&records, &mirror.into_iter().collect::<Vec<_>>());
         let restored = Table::restore(records.into_iter(), one.index()).unwrap();
         prop_assert_eq!(restored.digest(), one.digest());
-        // What is derived from policies as they change is what is derived from all of them at once.
+        // Values derived from policies as they change equal those derived from all of them at once.
         prop_assert_eq!(group_sizes(&restored), group_sizes(&one));
         prop_assert_eq!(group_sizes(&other), group_sizes(&one));
     }

@@ -1,4 +1,4 @@
-//! What is said of virtual hosts, and the type that they give to queues.
+//! The details of virtual hosts, and the type that they give to queues.
 
 #![allow(clippy::unwrap_used)]
 

@@ -37,7 +37,7 @@ pub(crate) enum State {
     Closing,
 }
 
-/// What closes a channel.
+/// The method that closes a channel.
 #[derive(Debug)]
 enum Farewell {
     /// The client's close is answered.
@@ -78,11 +78,11 @@ pub(crate) struct Channel {
     pub(crate) pending: VecDeque<Pending>,
     /// Whole frames that wait until `pending` is empty; the connection counts their bytes.
     pub(crate) backlog: BytesMut,
-    /// What an empty queue name stands for.
+    /// The queue that an empty queue name stands for.
     pub(crate) last_queue: Option<String>,
-    /// What the channel did.
+    /// The channel's message counts.
     pub(crate) counts: Marked,
-    /// What is to be said when this fence is answered.
+    /// The method to send when this fence is answered.
     farewell: Option<(u64, Farewell)>,
 }
 

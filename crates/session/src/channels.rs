@@ -1,8 +1,9 @@
 //! A connection's open channels, by number.
 //!
-//! What is agreed on as channel_max bounds how many channels are open, not what numbers they have, as in RabbitMQ: a client may use 65535 first.
-//! Low numbers, which clients use, are looked up by index, because every publish does so; the others in a map, so that no number costs more
-//! memory than its channel.
+//! The negotiated channel_max bounds how many channels are open, not what numbers they have, as in
+//! RabbitMQ: a client may use 65535 first. Low numbers, which clients use, are looked up by index,
+//! because every publish does so; the others in a map, so that no number costs more memory than its
+//! channel.
 
 use crate::channel::Channel;
 use std::collections::BTreeMap;

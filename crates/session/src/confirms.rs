@@ -1,11 +1,14 @@
 //! Publisher confirms of one channel: which publishes are still open, and which acks to send.
 //!
-//! Flow: each publish is pushed with the number of outcomes to wait for; outcomes settle it; [`Confirms::flush`] writes as few acks as tell it all:
-//! one `multiple` ack for each run of the decided front, single ones for what was decided ahead of it, a nack for each that failed.
-//! Invariants: `base` is the first publish that is not yet reported; a reported one ahead of the front stays in `open` until the front reaches it.
-//! A `multiple` ack never runs over a nack: clients that put answers into order before they pass them on would take the nacked one for acked.
-//! Numbers ("sequences") go on where the session's earlier channels stopped, so that a late outcome of a closed channel is never taken for one of
-//! the channel that has its number now; clients see them counted from 1.
+//! Flow: each publish is pushed with the number of outcomes to wait for; outcomes decide it;
+//! [`Confirms::flush`] writes as few acks as tell it all: one `multiple` ack for each run of the
+//! decided front, single ones for what was decided ahead of it, a nack for each that failed.
+//! Invariants: `base` is the first publish that is not yet reported; a reported one ahead of the
+//! front stays in `open` until the front reaches it. A `multiple` ack never runs over a nack:
+//! clients that put answers into order before they pass them on would take the nacked one for
+//! acked. Numbers ("sequences") go on where the session's earlier channels stopped, so that a late
+//! outcome of a closed channel is never taken for one of the channel that has its number now;
+//! clients see them counted from 1.
 
 use std::collections::VecDeque;
 use warren_protocol::{BasicAck, BasicNack, Method};

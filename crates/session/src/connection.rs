@@ -52,7 +52,7 @@ pub enum Phase {
     Closed,
 }
 
-/// What channels share.
+/// The state that channels share.
 #[derive(Debug)]
 pub(crate) struct Core {
     pub(crate) out: Vec<u8>,
@@ -72,7 +72,7 @@ pub(crate) struct Core {
     pub(crate) last_sequence: u64,
     /// Requests without an answer, or whose answer waits for an earlier one's, over all channels.
     pub(crate) under_way: usize,
-    /// What all channels did.
+    /// The message counts of all channels.
     pub(crate) counts: MessageCounts,
     /// Bytes of publishes that have begun to arrive or wait for a commit, over all channels.
     pub(crate) unfinished: Arc<AtomicU64>,
@@ -104,7 +104,7 @@ pub struct Session {
     /// The fence whose answer ends the connection, in phase Ending.
     last_fence: Option<u64>,
     pub(crate) client: String,
-    /// What the client said of itself: raw field table entries.
+    /// The client's properties: raw field table entries.
     pub(crate) client_properties: Vec<u8>,
     pub(crate) mechanism: String,
     /// The user that the client's certificate stands for: it may log in with EXTERNAL.
@@ -116,7 +116,7 @@ pub struct Session {
     pub(crate) login_verdict: Option<bool>,
 }
 
-/// What [`Session::step`] did.
+/// The result of [`Session::step`].
 pub(crate) enum Step {
     Consumed(usize),
     /// Nothing: more bytes are needed, or the host must be able to take publishes again.
@@ -199,12 +199,12 @@ impl Session {
         &self.core.vhost
     }
 
-    /// What the client calls itself.
+    /// The name that the client gives itself.
     pub fn client(&self) -> &str {
         &self.client
     }
 
-    /// What the client says of itself, as raw field table entries.
+    /// The client's properties, as raw field table entries.
     pub fn client_properties(&self) -> &[u8] {
         &self.client_properties
     }
@@ -229,7 +229,7 @@ impl Session {
         self.refused_login.as_deref()
     }
 
-    /// What became of the login; none until there is a verdict.
+    /// Whether the login succeeded; none until there is a verdict.
     pub fn login_verdict(&self) -> Option<bool> {
         self.login_verdict
     }

@@ -100,10 +100,12 @@ impl ConsumerEntry {
     }
 }
 
-/// basic.qos with global: at most `limit` unacknowledged deliveries over all consumers of a channel.
-/// Those that do not acknowledge use up none of it, and wait like the others while there is none.
-/// Owners ask for leave; all of the room is granted to one at a time, which gives back at once what it cannot use.
-/// Invariant: `granted` is the sum of the channel's consumers' own, so what a consumer that goes had of it is free again.
+/// basic.qos with global: at most `limit` unacknowledged deliveries over all consumers of a
+/// channel. Consumers that do not acknowledge use up none of it, and wait like the others while
+/// there is none. Owners ask for leave; all of the room is granted to one at a time, which gives
+/// back at once what it cannot use.
+/// Invariant: `granted` is the sum of the channel's consumers' own, so what a consumer that goes
+/// had of it is free again.
 #[derive(Debug, Default)]
 pub(crate) struct SharedLimit {
     /// 0: none.
@@ -196,7 +198,8 @@ impl Core {
 }
 
 impl Session {
-    /// A message for a consumer. What comes for a channel that is closed is dropped, and false comes back: its owner puts it back when it hears of the close.
+    /// A message for a consumer. One for a channel that is closed is dropped, and false comes back:
+    /// its owner puts it back when it hears of the close.
     #[inline]
     pub fn deliver(&mut self, d: &Delivered<'_>, host: &mut impl Host) -> bool {
         let core = &mut self.core;

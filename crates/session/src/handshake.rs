@@ -111,7 +111,7 @@ impl Session {
             let why = format!("malformed response for mechanism {}", self.mechanism);
             return self.logged_in(Err(why), host);
         };
-        // What a client makes up must not fill the log.
+        // A name that a client makes up must not fill the log.
         let shown = &user[..user.len().min(USER_BYTES_MAX)];
         self.core.user = String::from_utf8_lossy(shown).into_owned();
         if shown.len() < user.len() {

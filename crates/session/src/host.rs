@@ -1,4 +1,4 @@
-//! What a session needs from the node that hosts it.
+//! The services that a session needs from the node that hosts it.
 
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue};
 use warren_model::{
@@ -23,7 +23,7 @@ pub struct Publish<'a> {
     pub body: &'a [u8],
 }
 
-/// What became of a publish.
+/// The outcome of a publish.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Published {
     /// On its way to queues; so many outcomes will come back if it has a sequence.
@@ -38,7 +38,7 @@ pub enum Published {
     Unavailable(String),
 }
 
-/// What the local routing table says of a declaration beforehand.
+/// The local routing table's verdict on a declaration, before it is proposed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Check {
     /// It changes nothing: this is its outcome. Safe to answer, since the table is current.
@@ -64,7 +64,7 @@ pub enum Request {
         queue: QueueRef,
         /// How it is served.
         subscription: Subscription,
-        /// What its arguments say.
+        /// The terms that its arguments set.
         terms: Terms,
         /// Its tag, to show to people.
         tag: Vec<u8>,
@@ -85,8 +85,9 @@ pub enum Request {
     },
     /// queue.purge. Answer: [`Reply::Counted`].
     Purge(QueueRef),
-    /// Whoever must know that consumers were released knows it, and what their going has led to is done. Answer: [`Reply::Done`]. On channel 0: the
-    /// client has closed the connection, and all that belongs to the session alone is to go first.
+    /// Waits until the release of consumers is known wherever it must be, and its consequences are
+    /// carried out. Answer: [`Reply::Done`]. On channel 0: the client has closed the connection,
+    /// and all that belongs to the session alone is to go first.
     Fence,
     /// tx.commit: the channel's staged publishes go to their queues. Answer: [`Reply::Done`] when
     /// all have them, or refused.
@@ -143,7 +144,7 @@ pub struct Got<'a> {
 
 /// The node, as a session sees it. Calls return at once.
 pub trait Host {
-    /// Who this session is.
+    /// This session's id.
     fn session(&self) -> SessionId;
     /// Milliseconds since some start, never set back.
     fn now_ms(&self) -> u64;
@@ -175,7 +176,8 @@ pub trait Host {
     fn check_queue(&self, command: &DeclareQueue) -> Check;
     /// A queue was declared that is there as it was asked for, so that nothing is proposed.
     fn queue_declared(&mut self) {}
-    /// Whether the user may do anything at all with a queue, be it there or not: 403. Who may not learns nothing of it.
+    /// Whether the user may do anything at all with a queue, be it there or not: 403. A user who
+    /// may not learns nothing of it.
     fn may_know(&self, queue: &str) -> Result<(), Refusal>;
     /// Whether the user may read from a queue, be it there or not: 403.
     fn may_read(&self, queue: &str) -> Result<(), Refusal>;

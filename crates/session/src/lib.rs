@@ -66,7 +66,7 @@ impl From<DecodeError> for Fault {
     }
 }
 
-/// What became of a frame.
+/// The outcome of handling a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Flow {
     /// It is dealt with.

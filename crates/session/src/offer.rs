@@ -1,6 +1,6 @@
 //! The server's side of the handshake: who it is, and its limits.
 
-/// What the server says of itself in connection.start.
+/// The server's description of itself in connection.start.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// Version of RabbitMQ's behaviour that clients may count on: some, kombu among them, choose by product and version.
@@ -13,7 +13,7 @@ pub struct Identity {
     pub node_name: String,
 }
 
-/// What the server offers and allows.
+/// The limits that the server offers and enforces.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// How many channels a connection may have open; 0: no limit.

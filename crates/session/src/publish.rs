@@ -123,8 +123,8 @@ pub(crate) fn unavailable(why: &str) -> Fault {
     Refusal::new(warren_protocol::CONNECTION_FORCED, why).into()
 }
 
-/// The publish at the front of `buf`, and its length in bytes, if it starts there, is whole, and its body is in one frame.
-/// What is wrong with a publish is for the other way to find out.
+/// The publish at the front of `buf`, and its length in bytes, if it starts there, is whole, and
+/// its body is in one frame. Errors in a publish are for the other way to find out.
 #[inline]
 pub(crate) fn whole_publish(
     buf: &[u8],

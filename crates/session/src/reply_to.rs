@@ -1,8 +1,9 @@
 //! Direct reply-to as a channel sees it: a consumer without a queue, and its address.
 //!
-//! Flow: a channel consumes from the pseudo-queue [`REPLY_TO`], for which the host makes an address.
-//! Its publishes that name the pseudo-queue as `reply_to` carry the address instead. Messages to the
-//! address come back through [`Session::deliver_reply`]. The address ends with the consumer.
+//! Flow: a channel consumes from the pseudo-queue [`REPLY_TO`], for which the host makes an
+//! address. Its publishes that name the pseudo-queue as `reply_to` carry the address instead.
+//! Messages to the address come back through [`Session::deliver_reply`]. The address ends with the
+//! consumer.
 
 use crate::basic::short;
 use crate::channel::Channel;

@@ -18,7 +18,7 @@ const PIPELINE_MAX: usize = 2048;
 /// Nor does one with more bytes of arguments: together with the above it bounds what requests under way may take.
 const PIPELINED_ARGUMENTS_MAX: usize = 4096;
 
-/// What the client is waiting for.
+/// The answer that the client is waiting for.
 #[derive(Debug)]
 pub(crate) enum Waiting {
     /// This reply, if the command is done.

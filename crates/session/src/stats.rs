@@ -1,4 +1,4 @@
-//! What can be shown of a session: counts of what its channels did, and how they stand.
+//! A session's statistics: counts of what its channels did, and how they stand.
 //!
 //! Counts only grow. Rates are the host's affair, which has a clock: now and then it calls [`Session::mark`], and each channel then remembers its counts
 //! of the last two marks to tell a rate by.
@@ -79,7 +79,7 @@ impl AddAssign for MessageCounts {
 impl Sub for MessageCounts {
     type Output = Self;
 
-    /// What came since `earlier`; nothing where that is more.
+    /// The counts since `earlier`; zero where that is more.
     fn sub(self, earlier: Self) -> Self {
         self.each(earlier, u64::saturating_sub)
     }
@@ -124,9 +124,9 @@ pub struct ChannelStatus {
     pub global_prefetch: u32,
     /// The server or the client is closing it.
     pub closing: bool,
-    /// What it did.
+    /// Its message counts.
     pub counts: MessageCounts,
-    /// What it did since the mark before the last one.
+    /// Its counts since the mark before the last one.
     pub recent: MessageCounts,
 }
 
@@ -139,14 +139,15 @@ pub struct ConsumerStatus<'a> {
     pub channel: u16,
     /// Its tag.
     pub tag: &'a [u8],
-    /// What it was declared with, unless that is large: raw entries of a field table.
+    /// The arguments that it was declared with, unless they are large: raw entries of a field
+    /// table.
     pub arguments: &'a [u8],
     /// It does not acknowledge.
     pub no_ack: bool,
 }
 
 impl Session {
-    /// What all channels did, those that are closed by now among them.
+    /// The message counts of all channels, those that are closed by now among them.
     pub fn counts(&self) -> MessageCounts {
         self.core.counts
     }

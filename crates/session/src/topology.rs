@@ -225,7 +225,7 @@ impl Channel {
         match check {
             Check::Equivalent(_) if first => self.answer(core, no_wait, ok),
             Check::Refused(refusal) if first => Err(refusal.into()),
-            // What is under way may change the answer.
+            // Requests under way may change the answer.
             Check::Refused(_) => Ok(Flow::Stall),
             Check::Equivalent(_) | Check::New => self.ask(
                 core,
@@ -412,7 +412,7 @@ impl Channel {
                     host,
                 )
             }
-            // What is not there counts as deleted.
+            // A missing queue counts as deleted.
             Err(refusal) if refusal.code == wire::NOT_FOUND => {
                 let ok = Method::QueueDeleteOk(wire::QueueDeleteOk { message_count: 0 });
                 if host.is_queue_known_everywhere(&name) {

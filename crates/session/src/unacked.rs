@@ -48,7 +48,8 @@ impl UnackedTags {
         self.len() == 0
     }
 
-    /// A consumer does not hold these positions, which ascend, any more: its deliveries of them can be settled, to no effect.
+    /// A consumer does not hold these positions, which ascend, any more: its deliveries of them can
+    /// be settled, to no effect.
     pub(crate) fn lose(&mut self, consumer: u32, positions: &[u64]) {
         let aside = self.aside.iter_mut().map(|(unacked, _)| unacked);
         let of_it = self

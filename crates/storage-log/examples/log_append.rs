@@ -167,7 +167,7 @@ fn contents(bytes: usize) -> Bytes {
         .collect()
 }
 
-/// What the process has used of the processors, in seconds, where the system tells.
+/// The processor time that the process has used, in seconds, where the system tells.
 fn processor_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(") ").next().unwrap_or_default();

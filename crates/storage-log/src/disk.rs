@@ -23,12 +23,12 @@ pub(crate) struct Disk {
     lock: File,
     #[cfg(test)]
     pub(crate) faults: parking_lot::Mutex<Faults>,
-    /// What was written to segments since the folder was opened, and where in them.
+    /// The bytes written to segments since the folder was opened, with their offsets.
     #[cfg(test)]
     pub(crate) written: parking_lot::Mutex<Vec<(u64, Vec<u8>)>>,
 }
 
-/// What fails from now on, for tests.
+/// The operations that fail from now on, for tests.
 #[cfg(test)]
 #[derive(Default)]
 pub(crate) struct Faults {
@@ -104,7 +104,7 @@ impl Disk {
         self.folder.join(format!("{id:08x}.{}", kind.extension()))
     }
 
-    /// What is there, sorted by number. Other files are left alone.
+    /// The log's files, sorted by number. Other files are left alone.
     pub(crate) fn list(&self) -> Result<Vec<(u32, Kind)>, StorageError> {
         let failed = |error| failed(&self.folder, "list the log's folder", &error);
         let mut found = Vec::new();

@@ -22,14 +22,14 @@ pub struct LogFiles {
     writer: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// What callers and the writer thread share.
+/// The state that callers and the writer thread share.
 pub(crate) struct Shared {
     pub(crate) visible: Mutex<Visible>,
     /// Wakes the writer: work has come, or the end.
     pub(crate) work: Condvar,
     pub(crate) counters: Counters,
     pub(crate) disk: Disk,
-    /// What a read has found damaged first.
+    /// The first damage that a read has found.
     pub(crate) damage: Damage,
     pub(crate) batch_bytes: usize,
     pub(crate) segment_bytes: u64,
@@ -92,7 +92,7 @@ impl LogFiles {
         self.shared.clone()
     }
 
-    /// What the log has done since it was opened. It counts no writes of state.
+    /// The log's statistics since it was opened. They count no writes of state.
     #[must_use]
     pub fn stats(&self) -> StorageStats {
         let counters = &self.shared.counters;
@@ -113,13 +113,13 @@ impl LogFiles {
         self.shared.counters.entries_moved.load(Ordering::Relaxed)
     }
 
-    /// What fails from now on.
+    /// Sets the operations that fail from now on.
     #[cfg(test)]
     pub(crate) fn set_faults(&self, faults: crate::disk::Faults) {
         *self.shared.disk.faults.lock() = faults;
     }
 
-    /// What was written to segments since the folder was opened, and where in them.
+    /// The bytes written to segments since the folder was opened, with their offsets.
     #[cfg(test)]
     pub(crate) fn written(&self) -> Vec<(u64, Vec<u8>)> {
         self.shared.disk.written.lock().clone()

@@ -3,9 +3,10 @@
 //! It is what the synced frames say, one after the other: the writer applies each frame's table once it is synced, and
 //! opening the folder applies all tables again, through the same code. Entries that are not yet synced are the tail cache's.
 //!
-//! Segments in between may be gone: all that they held was dead or had moved. What they said of groups is said again by the
-//! bounds at the beginning of each segment, and of entries and records that are still alive by a later frame, so the last
-//! word on each is always there. An entry whose place is not known after all is reported when it is read.
+//! Segments in between may be gone: all that was in them was dead or had moved. Their word on
+//! groups is repeated by the bounds at the beginning of each segment, and that on entries and
+//! records that are still alive by a later frame, so the last word on each is always there. An
+//! entry whose place is not known after all is reported when it is read.
 //!
 //! Cost: 16 bytes an entry. Appending is O(log groups) an item and O(1) an entry; so are removals.
 
@@ -37,7 +38,7 @@ const SPARE_ENTRIES: usize = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     groups: BTreeMap<u64, Group>,
-    /// What is alive in each segment that is there.
+    /// The live data in each segment that is there.
     live: BTreeMap<u32, Live>,
 }
 

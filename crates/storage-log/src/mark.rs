@@ -35,7 +35,7 @@ impl Mark {
         Ok(Mark { file })
     }
 
-    /// What the file says; nothing if it is new or a power loss has torn it.
+    /// The number in the file; 0 if the file is new or a power loss has torn it.
     pub(crate) fn get(&self, disk: &Disk) -> Result<u64, StorageError> {
         let mut stored = [0; record::HEADER_BYTES + 8];
         match self.file.read_exact_at(&mut stored, 0) {

@@ -16,7 +16,7 @@ const MAGIC: [u8; 8] = *b"WarrenIx";
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 48;
 
-/// What is known of a segment's frames.
+/// A summary of a segment's frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Outline {
     /// The header's place, then the frames.
@@ -78,7 +78,7 @@ impl Outline {
             .map_err(|error| disk.failed("write a segment's index", &error))
     }
 
-    /// What was written of this segment; of one without frames where there is nothing or it is no good.
+    /// The stored outline of this segment; one without frames if none is stored or it is no good.
     pub(crate) fn read(disk: &Disk, header: &SegmentHeader) -> Outline {
         let bytes = std::fs::read(disk.path(Kind::Index, header.segment)).unwrap_or_default();
         Outline::decode(bytes, header).unwrap_or_else(|| Outline::new(header))

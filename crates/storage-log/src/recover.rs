@@ -25,7 +25,7 @@ use crate::frame::{
 use crate::index::Index;
 use crate::outline::Outline;
 
-/// What is read of a frame at first: mostly its header and its table.
+/// The size of the first read of a frame: mostly its header and its table.
 const GLANCE_BYTES: usize = 4096;
 const SEARCH_BYTES: usize = 1 << 20;
 

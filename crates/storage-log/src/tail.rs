@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use warren_storage::LogEntry;
 
-/// What an entry takes beside its contents.
+/// The bytes that an entry takes beside its contents.
 const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 #[derive(Debug)]

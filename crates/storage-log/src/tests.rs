@@ -502,7 +502,8 @@ fn any_other_failure_lasts_until_the_folder_is_opened_again() {
     }
 }
 
-/// What a failed sync could not write, the system takes for written, and goes on giving it to whoever reads it: another sync does nothing.
+/// The system takes pages that a failed sync could not write for written, and goes on giving them
+/// to readers: another sync does nothing.
 #[test]
 fn what_may_not_be_on_the_disk_is_written_once_more() {
     let folder = tempfile::tempdir().unwrap();
@@ -624,7 +625,7 @@ fn a_segment_that_was_just_begun_is_no_damage_and_a_damaged_one_is() {
         assert_eq!(all(&files, 1), entries(1, 1..=5));
         assert!(!begun.exists());
     }
-    // What was synced in it is missed, and it is left for whoever looks into it.
+    // The segment's synced entries are missed, and it is left for inspection.
     let segment = &named(folder.path(), "segment")[0];
     flip(segment, 20);
     for _ in 0..2 {

@@ -1,8 +1,9 @@
 //! The log as callers see it: bounds, tail, records and queue change under one lock, the disk follows.
 //!
-//! Two views of the groups: `bounds`, `tails` and `records` are as all calls that have returned leave them; `index` is what is
-//! synced. Below a group's tail all entries are in the index, so a read takes what it needs of both under the lock, with the
-//! files, and reads the files after it. What it then reads never changes: a segment is written over only once it is out of the
+//! Two views of the groups: `bounds`, `tails` and `records` are as all calls that have returned
+//! leave them; `index` is what is synced. Below a group's tail all entries are in the index, so a
+//! read takes what it needs of both under the lock, with the files, and reads the files after it.
+//! The bytes that it then reads never change: a segment is written over only once it is out of the
 //! index and no reader holds its file.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,7 +25,7 @@ use crate::writer::{Call, Change};
 /// The most that is read at once: entries pin the piece that they were read with.
 const RUN_BYTES_MAX: u64 = 1 << 20;
 
-/// What callers and the writer share under one lock.
+/// The state that callers and the writer share under one lock.
 pub(crate) struct Visible {
     pub(crate) bounds: BTreeMap<u64, LogBounds>,
     /// Small records put since the folder was opened, by group and name.
@@ -51,7 +52,7 @@ struct Run {
     lengths: Vec<u32>,
 }
 
-/// What a read may still take. The first entry always fits.
+/// The bytes that a read may still take. The first entry always fits.
 struct Budget {
     bytes: usize,
     begun: bool,
@@ -99,7 +100,8 @@ impl Shared {
         Ok(visible)
     }
 
-    /// Queues a call for the writer. `make` applies it to the visible; a refused call is answered in its turn.
+    /// Queues a call for the writer. `make` applies it to the visible; a refused call is answered
+    /// in its turn.
     fn call(
         &self,
         done: Done,

@@ -30,7 +30,7 @@ use crate::recover::{Active, Recovered};
 const STRAGGLERS_PART: u64 = 8;
 /// A segment takes no more than this part of what is free, unless what it begins with does.
 const FREE_PART: u64 = 8;
-/// What an item takes at most beside its record, with a name of usual length.
+/// The bytes that an item takes at most beside its record, with a name of usual length.
 const ITEM_BYTES: usize = 64;
 
 /// A queued log call.
@@ -43,7 +43,7 @@ pub(crate) struct Call {
     pub(crate) done: Done,
 }
 
-/// What a call changes on disk.
+/// The change that a call makes on disk.
 pub(crate) enum Change {
     Append {
         group: u64,
@@ -268,7 +268,7 @@ impl Writer {
             .map(|(group, name, location)| (group, name.to_owned(), location))
             .collect();
         let active = self.active.as_ref().map(|active| active.header.segment);
-        // What is still being written into, until now, is too young.
+        // The segment that is still being written into, until now, is too young.
         let moving = visible
             .index
             .stragglers(most, most, |segment| Some(segment) != active);
@@ -332,7 +332,7 @@ impl Writer {
         }
     }
 
-    /// Frees the segments in which nothing is alive. What says so is durable.
+    /// Frees the segments in which nothing is alive. The frames that say so are durable.
     fn reclaim(&mut self) {
         let active = self.active.as_ref().map(|active| active.header.segment);
         let shared = self.shared.clone();

@@ -17,7 +17,7 @@ const LAYOUT: u8 = 1;
 pub(crate) struct Database {
     db: DB,
     path: PathBuf,
-    /// What a read has found damaged first.
+    /// The first damage that a read has found.
     damage: Damage,
 }
 
@@ -30,7 +30,8 @@ pub(crate) enum Family {
     Message,
 }
 
-/// Where a space's keys are. What changes at very different rates, or differs much in size, is better compacted apart.
+/// Where a space's keys are. Data that changes at very different rates, or differs much in size, is
+/// better compacted apart.
 pub(crate) fn family_of(space: Space) -> Family {
     match space {
         Space::Table | Space::Node => Family::State,
@@ -115,7 +116,7 @@ impl Database {
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// What a read failed of; noted if it is damage.
+    /// The error of a failed read; noted if it is damage.
     pub(crate) fn unread(&self, doing: &'static str, error: &rocksdb::Error) -> StorageError {
         let error = typed(&self.path, doing, error);
         self.damage.note(&error);

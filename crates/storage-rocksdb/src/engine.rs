@@ -19,7 +19,7 @@ pub struct RocksStorage {
     shared: Arc<Shared>,
 }
 
-/// What callers and scans share.
+/// The state that callers and scans share.
 pub(crate) struct Shared {
     /// None once closed.
     database: RwLock<Option<Arc<Database>>>,

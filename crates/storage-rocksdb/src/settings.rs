@@ -43,8 +43,9 @@ impl Settings {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
-        // Replay ends at the first bad record. A power loss can leave any garbage behind the last sync, and no node may refuse
-        // to start for it. What is lost is replayed from the Raft logs.
+        // Replay ends at the first bad record. A power loss can leave any garbage behind the last
+        // sync, and no node may refuse to start for it. Lost writes are replayed from the Raft
+        // logs.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_max_total_wal_size(self.wal_bytes);
         options.set_db_write_buffer_size(self.write_buffers_bytes);

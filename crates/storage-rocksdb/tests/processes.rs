@@ -1,4 +1,5 @@
-//! What only a process of its own can show: a real kill, the folder's lock, and a disk that takes no more.
+//! Tests that need a process of their own: a real kill, the folder's lock, and a disk that takes no
+//! more.
 //!
 //! The children are this test program again, asked for one of the `child_` tests, with the folder in `FOLDER`.
 
@@ -96,7 +97,7 @@ fn a_killed_process_loses_nothing_that_it_answered() {
         );
         child.kill().unwrap();
         child.wait().unwrap();
-        // What it had said before it died counts, too.
+        // Lines that it printed before it died count, too.
         for line in lines.map_while(Result::ok) {
             if let Some((group, index)) = answered(&line) {
                 last[group as usize] = index;

@@ -1,4 +1,4 @@
-//! What an engine remembers of damage.
+//! An engine's memory of damage.
 
 use std::sync::OnceLock;
 

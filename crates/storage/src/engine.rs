@@ -12,7 +12,7 @@ pub trait Storage: Send + Sync + 'static {
     /// The applied state.
     fn state(&self) -> Arc<dyn StateStore>;
 
-    /// What the engine has done since it was opened.
+    /// The engine's statistics since it was opened.
     fn stats(&self) -> StorageStats;
 
     /// The failure since which the engine takes no more writes, if there was one.
@@ -20,7 +20,8 @@ pub trait Storage: Send + Sync + 'static {
         None
     }
 
-    /// The first damage that a read has found since the engine was opened, if there was some. What is not damaged is still served and written.
+    /// The first damage that a read has found since the engine was opened, if there was some.
+    /// Undamaged data is still served and written.
     fn damage(&self) -> Option<StorageError> {
         None
     }

@@ -1,4 +1,4 @@
-//! What can go wrong in a storage engine, where, and what a person can do about it.
+//! A storage engine's errors: what went wrong, where, and what a person can do about it.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -13,11 +13,11 @@ pub enum StorageError {
     Io {
         /// The folder of the storage.
         path: PathBuf,
-        /// What was being done, for example `append to the log`.
+        /// The operation that failed, for example `append to the log`.
         doing: &'static str,
-        /// What the operating system or the engine said.
+        /// The message of the operating system or the engine.
         detail: String,
-        /// What to do about it.
+        /// The remedy.
         advice: &'static str,
     },
     /// No space is left for a write.
@@ -31,7 +31,7 @@ pub enum StorageError {
         "corrupt {place}: {what}; restore this node from its peers: wipe its data folder and let it join again"
     )]
     Corrupt {
-        /// What is wrong with the bytes.
+        /// The defect in the bytes.
         what: String,
         /// Where they are.
         place: Place,
@@ -78,7 +78,7 @@ pub enum StorageError {
     /// A value is beyond what a record can hold.
     #[error("{place} has {bytes} bytes, a record holds at most {bytes_max}; split it")]
     TooLarge {
-        /// What was to be written.
+        /// The place that was to be written.
         place: Place,
         /// Its size in bytes.
         bytes: usize,

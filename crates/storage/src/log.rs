@@ -63,9 +63,10 @@ pub trait LogStore: Send + Sync + 'static {
     /// snapshot from the leader the log goes on from there. Purging less than before does nothing.
     fn purge(&self, group: u64, through: u64, done: Done);
 
-    /// Entries `from <= index < until`, in order and without gaps, as many as fit into `bytes_max` but at least one where
-    /// one is there. What is purged or not yet written is absent at the beginning or the end. Sees an append as soon as
-    /// `append` has returned, before it is durable.
+    /// Entries `from <= index < until`, in order and without gaps, as many as fit into `bytes_max`
+    /// but at least one where one is there. Entries that are purged or not yet written are absent
+    /// at the beginning or the end. Sees an append as soon as `append` has returned, before it is
+    /// durable.
     fn read(
         &self,
         group: u64,

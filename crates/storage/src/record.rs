@@ -23,7 +23,7 @@ pub const HEADER_BYTES: usize = 9;
 /// The largest contents of one record.
 pub const CONTENTS_BYTES_MAX: usize = 1 << 30;
 
-/// What a record is; covered by its checksum.
+/// A record's identity; covered by its checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Address<'a> {
     /// An entry of a group's log.
@@ -85,7 +85,8 @@ pub fn check_size(address: Address<'_>, contents: &[u8]) -> Result<(), StorageEr
     })
 }
 
-/// What stands before the contents, for an engine that writes them from where they are. They must have passed [`check_size`].
+/// The header that stands before the contents, for an engine that writes them from where they are.
+/// They must have passed [`check_size`].
 #[must_use]
 pub fn header(address: Address<'_>, contents: &[u8]) -> [u8; HEADER_BYTES] {
     debug_assert!(

@@ -11,7 +11,7 @@ use crate::StorageError;
 pub enum Space {
     /// The routing table and what was applied to it. Key: chosen by `routing`'s encoding.
     Table = 1,
-    /// What the node knows of itself: its id, incarnation, cluster.
+    /// The node's identity: its id, incarnation, cluster.
     Node = 2,
     /// The queues' indexes. Key: shard, queue, then the index's own order.
     Queue = 3,

@@ -92,7 +92,8 @@ fn a_power_loss_takes_what_was_not_synced_and_drops_its_dones() {
     assert_eq!(answers.take(), [("dead", Err(StorageError::Closed))]);
 }
 
-/// What a crash with the seed leaves of six unsynced entries in three calls and three unsynced state writes.
+/// The survivors, after a crash with the seed, of six unsynced entries in three calls and three
+/// unsynced state writes.
 fn crashed(seed: u64) -> (u64, u64) {
     let disk = queued();
     let storage = disk.open();

@@ -1,6 +1,7 @@
 //! Measures one link on loopback: messages a second one way, and round trips.
 //!
-//! `cargo run --release -p warren-transport --example throughput [message bytes] [seconds]`; `STREAM_WINDOW` overrides a stream's window in bytes.
+//! `cargo run --release -p warren-transport --example throughput [message bytes] [seconds]`;
+//! `STREAM_WINDOW` overrides a stream's window in bytes.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 use bytes::Bytes;
@@ -172,7 +173,7 @@ async fn one_way(
 async fn round_trips(a: &Transport, b: &Transport, count: usize) -> String {
     let mut took = Vec::with_capacity(count);
     for n in 0..count {
-        // Whoever asks: both ways.
+        // The nodes take turns to ask.
         let (from, to) = if n % 2 == 0 {
             (a, NodeId(2))
         } else {

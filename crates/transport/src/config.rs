@@ -17,7 +17,7 @@ pub struct PeerAddress {
 pub struct Config {
     /// Local UDP address, for dialling and accepting.
     pub bind: SocketAddr,
-    /// What this node says of itself.
+    /// This node's description of itself.
     pub hello: Hello,
     /// This node's certificate and the cluster's CA.
     pub tls: Tls,
@@ -72,8 +72,9 @@ pub struct Limits {
     pub frame_bytes_max: usize,
     /// When so much waits on one stream of one link, the peer is stuck and the link closed.
     pub queued_bytes_max: usize,
-    /// Bytes of one stream that may be on their way to a receiver that has not read them yet. Divided by the round trip it bounds a
-    /// stream's throughput; and as what is on its way stands in the receiver's socket before an urgent packet, it bounds that one's delay.
+    /// Bytes of one stream that may be on their way to a receiver that has not read them yet.
+    /// Divided by the round trip it bounds a stream's throughput; and as what is on its way stands
+    /// in the receiver's socket before an urgent packet, it bounds that one's delay.
     pub stream_window_bytes: u32,
     /// Connections that are not links yet and are looked at at once; for one more, the one is given
     /// up that has been silent for longest.

@@ -1,4 +1,4 @@
-//! What can go wrong when a transport is started or used.
+//! Errors in starting or using a transport.
 
 use std::{io, net::SocketAddr};
 use warren_model::NodeId;
@@ -14,7 +14,7 @@ pub enum StartError {
     Bind {
         /// The address asked for.
         address: SocketAddr,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
     /// A limit or period is out of range.
@@ -41,7 +41,8 @@ pub enum Unreachable {
         /// Bytes allowed.
         limit: usize,
     },
-    /// More is waiting on the stream than allowed: the peer takes nothing in. The link is being closed.
+    /// More is waiting on the stream than allowed: the peer takes nothing in. The link is being
+    /// closed.
     #[error("node {node} takes nothing in: {queued} bytes wait for it; its link is closed")]
     Stuck {
         /// The node addressed.

@@ -9,7 +9,8 @@ use std::fmt;
 /// How many classes there are.
 pub(crate) const CLASSES: usize = 6;
 
-/// A class of traffic, with a stream of its own on each link. Each is ordered in itself; there is no order among classes.
+/// A class of traffic, with a stream of its own on each link. Each is ordered in itself; there is
+/// no order among classes.
 #[derive(Copy, Clone, Eq, PartialEq, Hash, Debug)]
 pub enum TrafficClass {
     /// Consensus: heartbeats, votes, appends. Goes before everything else.
@@ -87,7 +88,7 @@ impl TrafficClass {
     }
 }
 
-/// What one message, request or reply carries.
+/// The contents of one message, request or reply.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Frame {
     /// The caller's archive, small.
@@ -126,7 +127,7 @@ impl fmt::Debug for Frame {
     }
 }
 
-/// What a frame is to its receiver.
+/// The meaning of a frame to its receiver.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub(crate) enum Kind {
     Message,

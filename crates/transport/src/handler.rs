@@ -1,11 +1,12 @@
-//! What a transport tells its user, and how the user answers requests.
+//! A transport's calls to its user, and how the user answers requests.
 
 use crate::{Frame, Hello, LinkId, RequestError, TrafficClass, link::Link};
 use std::{fmt, sync::Arc};
 use tokio::sync::oneshot;
 use warren_model::NodeId;
 
-/// The user of a transport. Calls come from the transport's own tasks and must return soon: while one runs, its stream stands still.
+/// The user of a transport. Calls come from the transport's own tasks and must return soon: while
+/// one runs, its stream stands still.
 pub trait Handler: Send + Sync + 'static {
     /// Whether to be linked with this peer. An error refuses the link; its text reaches the peer. Asked at each attempt, also
     /// when a peer only asks to be dialled.
@@ -20,7 +21,8 @@ pub trait Handler: Send + Sync + 'static {
     /// A one-way message; in order per class.
     fn message(&self, from: NodeId, class: TrafficClass, frame: Frame);
 
-    /// A request; in order per class, together with messages. The reply may be given later and from anywhere.
+    /// A request; in order per class, together with messages. The reply may be given later and from
+    /// anywhere.
     fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo);
 
     /// The peer at this address refused our dial, or we refused the peer found there. Called once a reason, not at each retry.
@@ -55,7 +57,8 @@ impl ReplyTo {
         Self(Some(Route::Own(requester)))
     }
 
-    /// Sends the reply, on the stream that the request came on. It is lost if the link is down by now.
+    /// Sends the reply, on the stream that the request came on. It is lost if the link is down by
+    /// now.
     pub fn send(mut self, frame: Frame) {
         match self.0.take() {
             Some(Route::Link { link, class, id }) => link.reply(class, id, frame),

@@ -1,14 +1,15 @@
-//! What two nodes say of themselves when a link opens.
+//! The greeting that two nodes exchange when a link opens.
 //!
-//! On the wire, integers little-endian, and first of all the version, so that even versions that share nothing else can name each other:
-//! `u32 version`, `u16 len` (bytes that follow), `u8 has_cluster`, `u128 cluster`, `u64 node`, `u64 incarnation`, `u16 len` name, `u16 len` address,
-//! `u8 level`. What follows is of a newer release, and passed over.
+//! On the wire, integers little-endian, and first of all the version, so that even versions that
+//! share nothing else can name each other: `u32 version`, `u16 len` (bytes that follow),
+//! `u8 has_cluster`, `u128 cluster`, `u64 node`, `u64 incarnation`, `u16 len` name, `u16 len`
+//! address, `u8 level`. Further bytes are of a newer release, and passed over.
 
 use bytes::BufMut;
 use quinn::RecvStream;
 use warren_model::{Incarnation, Level, NodeId};
 
-/// What a node says of itself when a link opens; both sides check the other's.
+/// A node's description of itself when a link opens; both sides check the other's.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
     /// The cluster that the node belongs to; none before it has joined one.
@@ -21,7 +22,8 @@ pub struct Hello {
     pub incarnation: Incarnation,
     /// `host:port` at which the other nodes reach this one.
     pub address: String,
-    /// Version of the protocol of links, of their frames and streams; links are opened between equal versions only.
+    /// Version of the protocol of links, of their frames and streams; links are opened between
+    /// equal versions only.
     pub version: u32,
     /// The newest level that the node knows of what is said over links.
     pub level: Level,

@@ -1,4 +1,4 @@
-//! Who a certificate says that its holder is.
+//! The identity of a certificate's holder.
 //!
 //! The cluster's CA may have signed certificates of others than nodes, and one node's certificate
 //! does not make its holder another node: so a node's carries the DNS name [`SERVER_NAME`], and the
@@ -10,7 +10,7 @@ use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// What a certificate, checked before, says of its holder.
+/// The holder of a certificate that was checked before, as the certificate names it.
 #[derive(Clone, Debug)]
 pub(crate) struct Holder {
     subject: String,
@@ -50,7 +50,7 @@ impl Holder {
         })
     }
 
-    /// Who is at the other end. An error is why it cannot be a node, in words for both ends.
+    /// The holder at the other end. An error is why it cannot be a node, in words for both ends.
     pub(crate) fn of(connection: &Connection) -> Result<Self, String> {
         let shown = connection
             .peer_identity()

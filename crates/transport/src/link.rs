@@ -1,7 +1,8 @@
 //! One link that is up: its streams' readers and writers, its open requests, its end.
 //!
-//! Flow: [`Link::run`] starts a reader and a writer a stream and waits until the first of them ends: that ends the connection, thereby
-//! all of them, then the open requests, and then the link is told down. Whatever wants a link gone closes its connection.
+//! Flow: [`Link::run`] starts a reader and a writer a stream and waits until the first of them
+//! ends: that ends the connection, thereby all of them, then the open requests, and then the link
+//! is told down. A link is always ended by closing its connection.
 
 use crate::{
     Frame, Handler, Hello, RequestError, TrafficClass, Unreachable,
@@ -37,10 +38,10 @@ impl fmt::Display for LinkId {
     }
 }
 
-/// What can be told of a link that is up.
+/// The status of a link that is up.
 #[derive(Clone, Debug)]
 pub struct LinkInfo {
-    /// What the peer said of itself when the link opened.
+    /// The peer's description of itself when the link opened.
     pub hello: Hello,
     /// The link's number.
     pub link: LinkId,
@@ -58,11 +59,11 @@ pub struct LinkInfo {
     pub sent_bytes: u64,
     /// Packets that QUIC takes for lost and has sent again.
     pub lost_packets: u64,
-    /// What went over each stream.
+    /// The traffic of each stream.
     pub classes: [ClassTraffic; CLASSES],
 }
 
-/// What a writer gathers at most before it writes.
+/// The bytes that a writer gathers at most before it writes.
 const WRITE_LEN: usize = 256 * 1024;
 /// Pieces taken from QUIC in one read.
 const READ_CHUNKS: usize = 64;

@@ -1,4 +1,5 @@
-//! A node's frames to itself: delivered to its own handler by a task a class, in order, never from within the sender's call.
+//! A node's frames to itself: delivered to its own handler by a task a class, in order, never from
+//! within the sender's call.
 
 use crate::{
     Frame, Handler, ReplyTo, RequestError, TrafficClass, Unreachable,

@@ -10,7 +10,7 @@ pub trait Network: Send + Sync + 'static {
     /// Binds a UDP socket for QUIC.
     fn bind_udp(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Arc<dyn AsyncUdpSocket>>>;
 
-    /// What QUIC spawns its tasks and makes its timers with.
+    /// The runtime that QUIC spawns its tasks and makes its timers with.
     fn runtime(&self) -> Arc<dyn Runtime>;
 
     /// The addresses of a `host:port`, the preferred first.

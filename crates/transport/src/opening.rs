@@ -1,8 +1,10 @@
 //! How a link opens: greetings, their judgement, and the streams.
 //!
-//! Dialler: connects, opens a stream, sends a purpose byte and its Hello, reads the acceptor's Hello, judges it, opens the streams (each
-//! begins with the class's byte). Acceptor: reads, judges, answers with its Hello, takes the classes. Whoever says no closes the
-//! connection with the reason. A knock stops after the acceptor's judgement: it closes the connection and dials the knocker.
+//! Dialler: connects, opens a stream, sends a purpose byte and its Hello, reads the acceptor's
+//! Hello, judges it, opens the streams (each begins with the class's byte). Acceptor: reads,
+//! judges, answers with its Hello, takes the classes. The side that refuses closes the connection
+//! with the reason. A knock stops after the acceptor's judgement: it closes the connection and
+//! dials the knocker.
 
 use crate::{
     Hello, TrafficClass,
@@ -20,7 +22,7 @@ use quinn::{Connection, Incoming, RecvStream, SendStream};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// What a connection is opened for.
+/// The purpose that a connection is opened for.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub(crate) enum Purpose {
     /// To be a link. Only the node with the greater name dials.
@@ -59,7 +61,7 @@ pub(crate) async fn dial(
         match result {
             Ok((hello, classes)) => inner.establish(connection, hello, classes, true).await,
             Err(problem) => Err(match connection.close_reason() {
-                // What the peer said is the cause of what failed here.
+                // The peer's reason for closing is the cause of the failure here.
                 Some(reason @ quinn::ConnectionError::ApplicationClosed(_)) => Ended::of(&reason),
                 Some(reason @ quinn::ConnectionError::ConnectionClosed(_)) => Ended::of(&reason),
                 _ => problem,
@@ -151,8 +153,9 @@ pub(crate) async fn accept_all(inner: Arc<Inner>) {
     let places = Places::new(inner.limits.handshakes_max);
     while let Some(incoming) = inner.endpoint.accept().await {
         if !incoming.remote_address_validated() {
-            // Who has sent it is not known yet. Who answers from that address comes again at once,
-            // with a token; until then nothing is kept of it. That is a round trip for each link.
+            // The sender is not known yet. A peer that answers from that address comes again at
+            // once, with a token; until then nothing is kept of it. That is a round trip for each
+            // link.
             let _ = incoming.retry();
             continue;
         }

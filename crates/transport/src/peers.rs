@@ -1,8 +1,9 @@
-//! Who is dialled, and when.
+//! The dialling of peers: which ones, and when.
 //!
-//! One task a peer waits while a link to it is up, else dials (greater name) or knocks (lesser name), with pauses that double up to
-//! a limit. A knock from a node that is not on the list starts a task too, which ends when it fails for long. A node may have several
-//! addresses, which are tried in turn: nodes that have all moved know of each other only by their configuration.
+//! One task a peer waits while a link to it is up, else dials (greater name) or knocks (lesser
+//! name), with pauses that double up to a limit. A knock from a node that is not on the list starts
+//! a task too, which ends when it fails for long. A node may have several addresses, which are
+//! tried in turn: nodes that have all moved know of each other only by their configuration.
 
 use crate::{
     Hello, PeerAddress,

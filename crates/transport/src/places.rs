@@ -1,8 +1,8 @@
 //! Places for connections that are not links yet.
 //!
-//! Each costs memory and a handshake, so there are only so many. Whoever has answered from its
+//! Each costs memory and a handshake, so there are only so many. A peer that has answered from its
 //! address gets one, always: when none is free, the host that has most of them loses its oldest. A
-//! link opens within a few round trips, so what is oldest has fallen silent, and whoever opens
+//! link opens within a few round trips, so the oldest has fallen silent, and a host that opens
 //! connections and leaves them so keeps nobody out, from the same host neither.
 
 use parking_lot::Mutex;
@@ -101,7 +101,8 @@ impl Drop for Place {
     }
 }
 
-/// Who is one host: a whole network of IPv6's smallest size (RFC 4291) belongs to one.
+/// The host that an address counts for: a whole network of IPv6's smallest size (RFC 4291) belongs
+/// to one.
 fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         v4 @ IpAddr::V4(_) => v4,

@@ -1,4 +1,5 @@
-//! What waits to be written on one stream of one link: filled from anywhere, emptied by the stream's writer.
+//! The frames that wait to be written on one stream of one link: filled from anywhere, emptied by
+//! the stream's writer.
 
 use crate::frame::Envelope;
 use parking_lot::Mutex;

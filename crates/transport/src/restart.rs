@@ -1,4 +1,4 @@
-//! What lets peers notice a restart at once: QUIC's stateless reset.
+//! QUIC's stateless reset, which lets peers notice a restart at once.
 //!
 //! A process that was killed says nothing, but the one started in its place does: packets of the
 //! old links reach it, it does not know their connection, and answers each with a reset token,

@@ -3,11 +3,11 @@
 //! Every node shows a certificate of the cluster's CA, as server and as client. It carries the DNS
 //! name [`SERVER_NAME`], which makes its holder a node, and the node's own, which must be the one
 //! in its [`crate::Hello`]: a node is found by address, so what it is called is known only then
-//! (`holder`, `opening`). What is wrong with a node's own files is found when they are loaded, not
-//! by its peers' refusals.
+//! (`holder`, `opening`). Errors in a node's own files are found when they are loaded, not by its
+//! peers' refusals.
 //!
-//! Earlier releases did not look for the node's name. [`Tls::with_any_name`] does not either, for the
-//! time in which certificates that lack it are replaced.
+//! Earlier releases did not look for the node's name. [`Tls::with_any_name`] does not either, for
+//! the time in which certificates that lack it are replaced.
 
 use crate::holder::Holder;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -44,7 +44,7 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// What is wrong with a node's TLS files.
+/// An error in a node's TLS files.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
@@ -52,7 +52,7 @@ pub enum TlsError {
     Read {
         /// The file.
         file: String,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
     /// A file holds something else than it should.
@@ -60,9 +60,9 @@ pub enum TlsError {
     Content {
         /// The file.
         file: String,
-        /// What it should hold.
+        /// The contents that it should have.
         expected: &'static str,
-        /// What is wrong.
+        /// The problem, in words.
         problem: String,
     },
     /// The key is not the certificate's.
@@ -82,7 +82,7 @@ pub enum TlsError {
         certificate: String,
         /// The CA's file.
         ca: String,
-        /// What is wrong.
+        /// The problem, in words.
         problem: String,
     },
 }
@@ -191,8 +191,8 @@ impl Tls {
         self
     }
 
-    /// Whether the node of this name asks others for certificates that carry their names. The log has
-    /// what is wrong with its own, or with that.
+    /// Whether the node of this name asks others for certificates that carry their names. The log
+    /// has what is wrong with its own, or with that.
     pub(crate) fn asks_for_names(&self, own_name: &str) -> bool {
         if !self.own.is_called(own_name) {
             tracing::warn!(
@@ -215,7 +215,7 @@ fn fingerprint(certificate: &[u8]) -> String {
     bytes.map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What peers will check of this node's certificate, whatever the node is called.
+/// Checks this node's certificate as peers will, whatever the node is called.
 fn check_own(
     chain: &[CertificateDer<'_>],
     server: &dyn ServerCertVerifier,

@@ -1,6 +1,7 @@
-//! What went over the streams of a link.
+//! The traffic counts of a link's streams.
 //!
-//! Each number is written by one task, a stream's reader or writer, once for all that it took at a time; whoever wants to know reads them.
+//! Each number is written by one task, a stream's reader or writer, once for all that it took at a
+//! time; any task may read them.
 
 use crate::{TrafficClass, frame::CLASSES};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +15,7 @@ pub struct Volume {
     pub bytes: u64,
 }
 
-/// What went over one stream since the link is up.
+/// The traffic of one stream since the link is up.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub struct ClassTraffic {
     /// The class.

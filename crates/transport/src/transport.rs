@@ -52,7 +52,7 @@ const SHUTTING_DOWN: &str = "the node shuts down";
 /// Time that goodbyes are given to leave at shutdown.
 const GOODBYE_TIME: Duration = Duration::from_millis(300);
 
-/// What all tasks of a transport share.
+/// The state that all tasks of a transport share.
 pub(crate) struct Inner {
     pub own: NodeId,
     pub name: String,
@@ -151,13 +151,16 @@ impl Transport {
         self.inner.hello.lock().cluster = Some(cluster);
     }
 
-    /// Makes these the nodes to be linked with; this node itself is skipped. One that is named several times is looked for at each address in turn. Links that are up stay up: see [`Transport::close_link`].
+    /// Makes these the nodes to be linked with; this node itself is skipped. One that is named
+    /// several times is looked for at each address in turn. Links that are up stay up: see
+    /// [`Transport::close_link`].
     pub fn set_peers(&self, peers: Vec<PeerAddress>) {
         peers::set(&self.inner, peers);
     }
 
-    /// Queues a one-way message and returns at once. What is queued for one node and class arrives in this order, or its link goes
-    /// down. A node's messages to itself go to its own handler, in order too.
+    /// Queues a one-way message and returns at once. Frames queued for one node and class arrive in
+    /// this order, or their link goes down. A node's messages to itself go to its own handler, in
+    /// order too.
     pub fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) -> Result<(), Unreachable> {
         if to == self.inner.own {
             return self.inner.loopback.send(class, frame);
@@ -168,7 +171,8 @@ impl Transport {
         }
     }
 
-    /// Sends a request, in order with the stream's messages, and waits for its reply. Giving up the future gives up the request.
+    /// Sends a request, in order with the stream's messages, and waits for its reply. Giving up the
+    /// future gives up the request.
     pub async fn request(
         &self,
         to: NodeId,
@@ -210,7 +214,8 @@ impl Transport {
         Some(link.connection.stats().udp_rx.datagrams)
     }
 
-    /// Bytes that wait to be written to that node on that stream: grows when the node takes in less than it is sent.
+    /// Bytes that wait to be written to that node on that stream: grows when the node takes in less
+    /// than it is sent.
     pub fn queued_bytes(&self, to: NodeId, class: TrafficClass) -> usize {
         if to == self.inner.own {
             return self.inner.loopback.queued_bytes(class);
@@ -413,9 +418,11 @@ impl Inner {
 /// which fails above 65,507 bytes, and quinn takes that failure for a lost probe: with a payload above 6,550 every full batch is lost.
 const MTU_MAX: u16 = 6_500;
 
-/// A packet counts as lost when one that was sent so many later has come. The three of RFC 9002 are far exceeded where packets take ways of different length:
-/// bonded links, receive queues on several cores, jitter in virtual networks. What is only late would shrink the window again and again then, to the least that there
-/// is. A packet that is lost is noticed by time instead, up to a round trip later than at the usual 9/8.
+/// A packet counts as lost when one that was sent so many later has come. The three of RFC 9002 are
+/// far exceeded where packets take ways of different length: bonded links, receive queues on
+/// several cores, jitter in virtual networks. Packets that are only late would shrink the window
+/// again and again then, to the least that there is. A packet that is lost is noticed by time
+/// instead, up to a round trip later than at the usual 9/8.
 const REORDERED_PACKETS_MAX: u32 = 64;
 /// Or so many round trips after it was sent, if a later one has come: jitter of the size of the round trip is not loss.
 const REORDERED_ROUND_TRIPS_MAX: f32 = 2.0;

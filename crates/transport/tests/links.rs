@@ -205,7 +205,8 @@ async fn a_closed_link_comes_up_again() {
     assert_eq!(b.transport.links().len(), 1);
 }
 
-/// As after a move of all nodes: what they know of each other is no longer true, what they are configured with is.
+/// As after a move of all nodes: what they know of each other is no longer true, what they are
+/// configured with is.
 #[tokio::test]
 async fn a_node_is_looked_for_at_each_of_its_addresses() {
     let ca = Ca::new();

@@ -194,7 +194,7 @@ fn a_crashed_node_is_linked_again_when_it_is_back() {
     sim.run().unwrap();
 }
 
-/// What happens to b, and when, in a run with faults.
+/// The events at b, with their times, in a run with faults.
 fn history(seed: u64, tls_a: Tls, tls_b: Tls) -> Vec<String> {
     let mut sim = simulation(seed);
     let history: Arc<parking_lot::Mutex<Vec<String>>> = Arc::default();

@@ -1,4 +1,5 @@
-//! Who is no node of the cluster, or another one than it says: it stays out, and keeps nobody out.
+//! A peer that is no node of the cluster, or another one than it says, stays out, and keeps nobody
+//! out.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
@@ -77,7 +78,7 @@ async fn whoever_falls_silent_keeps_no_node_out() {
     let a = Node::start(of_a).await;
     let stranger = stranger(&ca, &["alice"], &[ClientAuth]);
     let mut silent = Vec::new();
-    // Those whose address may not be their own hear nothing; others answer once.
+    // Peers whose address may not be their own hear nothing; others answer once.
     for after in [0, 1] {
         for _ in 0..10 {
             silent.push(fall_silent(&stranger, a.transport.local_address(), after).await);

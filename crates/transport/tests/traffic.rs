@@ -1,4 +1,4 @@
-//! What goes over a link that is up: order, requests, large bulk, priorities, limits.
+//! Traffic on a link that is up: order, requests, large bulk, priorities, limits.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;

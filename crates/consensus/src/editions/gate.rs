@@ -47,7 +47,7 @@ impl Gate {
     }
 
     pub(super) fn open(&self, to: NodeId) {
-        // Whatever comes meanwhile waits for the lock, and so for what came before it.
+        // Traffic that comes meanwhile waits for the lock, and so for what came before it.
         let mut closed = self.waiting.lock();
         if closed.for_good || self.is_open(to) {
             return;

@@ -1,8 +1,8 @@
 //! Whether a node's data is the newest that it had.
 //!
 //! Somebody may put an older copy of a node's data back: a backup, a snapshot of a volume or of a
-//! virtual machine. The node has forgotten then what it has voted and acknowledged since, and others
-//! count on that. Nothing in the copy shows it, but the others know:
+//! virtual machine. The node has forgotten then what it has voted and acknowledged since, and
+//! others count on that. Nothing in the copy shows it, but the others know:
 //! - While a node writes entries or votes, of whatever group, it counts **editions** of its data:
 //!   at once when it begins to, then twice a second at most. It stores the number, tells the others
 //!   once that is durable, and they store it.
@@ -14,8 +14,8 @@
 //! - If one knows a later edition, this node takes part in nothing until its owner has done
 //!   something about it.
 //!
-//! What is not noticed: a copy that lacks only the last half second before the node's end, as one
-//! that is written somewhere else with a delay may.
+//! One case is not noticed: a copy that lacks only the last half second before the node's end, as
+//! one that is written somewhere else with a delay may.
 //!
 //! Cost: small records and messages to each node twice a second while anything is written, nothing
 //! otherwise; a start waits for one message of each other node, or a tenth of a second where not
@@ -46,7 +46,7 @@ use gate::Gate;
 use storage::{Watched, Written};
 use witnesses::{Edition, Verdict, Witnesses};
 
-/// What is known of all nodes' data is a record of the metadata group's log.
+/// The known editions of all nodes' data are a record of the metadata group's log.
 const GROUP: u64 = 0;
 const RECORD: &str = "editions";
 /// The least time between two editions.
@@ -93,7 +93,7 @@ struct Peer {
     heard: bool,
 }
 
-/// What this node may do with its data.
+/// The use that this node may make of its data.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Standing {
     /// It is not known yet whether it is the newest.
@@ -147,7 +147,7 @@ impl Editions {
         Arc::clone(&self.inner.watched) as Arc<dyn Storage>
     }
 
-    /// What this node may do with its data.
+    /// The use that this node may make of its data.
     #[must_use]
     pub fn standing(&self) -> Standing {
         *self.inner.standing.borrow()
@@ -254,7 +254,7 @@ impl Editions {
         self.inner.gate.close(peer);
     }
 
-    /// What there is to tell the nodes that are linked.
+    /// The notes to send to the nodes that are linked.
     pub(crate) fn notes(&self) -> Vec<(NodeId, Note)> {
         let linked: Vec<NodeId> = self.inner.state.lock().linked.keys().copied().collect();
         let notes = linked
@@ -398,7 +398,7 @@ impl Editions {
 }
 
 impl State {
-    /// What is stored, with this edition for this node's own: a version, then integers
+    /// The stored record, with this edition for this node's own: a version, then integers
     /// little-endian: `u64` this node's edition, and for each other node `u64 node`, `u64 edition`.
     fn encode(&self, own: Edition) -> Bytes {
         let mut bytes = vec![VERSION];

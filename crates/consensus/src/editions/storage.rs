@@ -9,7 +9,7 @@ use warren_storage::{
     Done, LogBounds, LogEntry, LogStore, StateStore, Storage, StorageError, StorageStats,
 };
 
-/// What there is to write down about editions since somebody looked.
+/// Changes since the last look that call for writing editions down.
 #[derive(Default)]
 pub(super) struct Written {
     /// Promises of this node.

@@ -1,9 +1,9 @@
-//! What the other nodes say of this node's data, and what follows from it. Pure: time comes in with
-//! each call.
+//! The other nodes' reports on this node's data, and the verdict that follows. Pure: time comes in
+//! with each call.
 //!
 //! A node that has started may have promised more than its disk shows, if somebody has put an older
-//! one back. Whoever it was linked with since the copy was made knows a later edition, so it need
-//! only ask enough of them:
+//! one back. Every node that it was linked with since the copy was made knows a later edition, so
+//! it need only ask enough of them:
 //! - One that knows a later edition is enough: the data is older than it was.
 //! - With the word of all others nothing can have been forgotten that counts: what a node promises,
 //!   it promises to one of them.
@@ -35,7 +35,7 @@ const FOR_MAJORITY: u32 = 10;
 const START_SHIFT: u32 = 32;
 
 impl Edition {
-    /// What is before the first one of a start.
+    /// The edition before the first one of a start.
     pub(crate) fn before(start: Incarnation) -> Self {
         Self(start.0 << START_SHIFT)
     }
@@ -50,7 +50,7 @@ impl Edition {
     }
 }
 
-/// What others have said since this node's start.
+/// The reports of other nodes since this node's start.
 #[derive(Debug, Default)]
 pub(crate) struct Witnesses {
     /// The edition that was on the disk at the start.
@@ -69,7 +69,7 @@ pub(crate) struct Witnesses {
     majority: Option<Instant>,
 }
 
-/// What is known of this node's data.
+/// The verdict on this node's data.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
     /// Nobody who would have to know knows anything later.
@@ -96,8 +96,8 @@ impl Witnesses {
     /// of an older release keeps no editions, and is taken to know none.
     pub(crate) fn hear(&mut self, name: &str, known: Option<Edition>, now: Edition) {
         let is_first = !self.heard.contains_key(name);
-        // What this start has written, it has told whom it is linked with; who hears of it for the
-        // first time knows earlier ones only.
+        // Linked nodes have been told of the editions that this start has written; a node that
+        // hears of this start for the first time knows earlier ones only.
         let latest = if is_first { self.found } else { now };
         let known = known.unwrap_or(latest);
         if known > latest {
@@ -308,8 +308,8 @@ mod tests {
             three.judge(now, PATIENCE),
             Verdict::Open(Some(now + MOMENT))
         );
-        // Whoever was away all the time cannot know of this start: there was another one after that
-        // which the disk shows.
+        // A node that was away all the time cannot know of this start: there was another one after
+        // that which the disk shows.
         three.hear("c", Some(edition(4, 10)), edition(5, 4));
         assert_eq!(three.judge(now, PATIENCE), Verdict::Older);
         // A process that goes on from what its memory was, as a virtual machine's that was put

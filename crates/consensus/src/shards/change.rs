@@ -50,7 +50,8 @@ impl Group {
             })
             .await?;
         }
-        // Who votes already need not be waited for: a majority of them is there, or nothing is committed.
+        // Nodes that vote already need not be waited for: a majority of them is there, or nothing
+        // is committed.
         let learning: BTreeSet<NodeId> = self.with_metrics(|now| {
             let votes = |node: &NodeId| now.membership_config.voter_ids().any(|n| n == *node);
             wanted.iter().copied().filter(|node| !votes(node)).collect()

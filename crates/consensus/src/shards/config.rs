@@ -5,7 +5,7 @@ use std::time::Duration;
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 
-/// What the groups of all shards of a node have in common.
+/// The settings that the groups of all shards of a node have in common.
 #[derive(Clone, Debug)]
 pub struct ShardsConfig {
     /// This node's identity.
@@ -49,15 +49,16 @@ impl ShardsConfig {
         }
         let raft = openraft::Config {
             cluster_name: format!("shard {}", shard.0),
-            // Heartbeats of all groups go together, see `super::heartbeats`. openraft looks at its election timers every fifth of this, which is most of
-            // what a cluster costs that does nothing; with that fifth it must be shorter than the least election timeout.
+            // Heartbeats of all groups go together, see `super::heartbeats`. openraft looks at its
+            // election timers every fifth of this, which is most of what a cluster costs that does
+            // nothing; with that fifth it must be shorter than the least election timeout.
             enable_heartbeat: false,
             heartbeat_interval: millis(self.lease * 2 / 5),
             // Counted from the end of the lease, which is as long as the greater one.
             election_timeout_min: millis(self.lease / 2),
             election_timeout_max: millis(self.lease),
             enable_pre_vote: Some(true),
-            // What goes into one append is bounded by the bytes that the log reads at once.
+            // The size of one append is bounded by the bytes that the log reads at once.
             max_payload_entries: 1024,
             broadcast_submitted_on_append: Some(true),
             // A replica is told that it leads when it was given its own first entry of the term.
@@ -86,7 +87,7 @@ pub enum ShardOpenError {
     Storage {
         /// The shard.
         shard: ShardId,
-        /// What failed.
+        /// The storage's error.
         source: StorageError,
     },
     /// Stored bytes are not what they should be, or state and log do not fit together.
@@ -97,7 +98,7 @@ pub enum ShardOpenError {
     Malformed {
         /// The shard.
         shard: ShardId,
-        /// What is wrong.
+        /// The reason.
         why: String,
     },
     /// The configuration contradicts itself, or openraft refused to start.
@@ -127,7 +128,7 @@ pub enum ChangeError {
     NotLeading {
         /// The shard.
         shard: ShardId,
-        /// Who leads, as far as this node knows.
+        /// The leader, as far as this node knows.
         leader: Option<NodeId>,
     },
     /// A group has at least one replica.
@@ -149,7 +150,7 @@ pub enum ChangeError {
     TimedOut {
         /// The shard.
         shard: ShardId,
-        /// What did not complete.
+        /// The operation that did not complete.
         what: &'static str,
         /// How long was waited.
         waited: Duration,

@@ -1,7 +1,8 @@
 //! One shard's group on this node: its parts, its tasks, its end.
 //!
-//! Tasks: `follow` hears of leadership (woken by changes of vote, leader or membership, never by entries), `purge_released` takes
-//! checkpoints and purges when asked to. What openraft runs comes on top.
+//! Tasks: `follow` hears of leadership (woken by changes of vote, leader or membership, never by
+//! entries), `purge_released` takes checkpoints and purges when asked to. openraft's own tasks
+//! come on top.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -64,7 +65,7 @@ pub(crate) struct Group {
     pub(super) incoming: Mutex<Option<Incoming>>,
     /// Where the log ended a moment ago, while this node leads.
     pub(super) trail: Mutex<Trail>,
-    /// What may be purged: everything below this, once a checkpoint of now is durable.
+    /// Entries below this may be purged, once a checkpoint of now is durable.
     released_below: AtomicU64,
     release: Notify,
     /// Held while replicas are being changed.
@@ -76,7 +77,8 @@ pub(crate) struct Group {
     stopped: AtomicBool,
     /// openraft has stopped, by itself or not.
     pub(super) ended: AtomicBool,
-    /// Before its last end this process may have backed a leader, who counts on it for a lease: no votes until then.
+    /// Before its last end this process may have backed a leader, who counts on it for a lease: no
+    /// votes until then.
     pub(super) votes_from: Instant,
     pub(super) ballot: Mutex<Ballot>,
     /// See [`Log::had`].
@@ -88,7 +90,7 @@ pub(crate) struct Group {
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// What a group is opened with.
+/// The arguments for opening a group.
 pub(crate) struct Opening {
     pub(crate) config: Arc<ShardsConfig>,
     pub(crate) editions: Editions,
@@ -224,7 +226,8 @@ impl Group {
             if !group.editions.takes_part().await {
                 return;
             }
-            // Where nobody else votes, there is nobody either whose leadership an earlier process of this node may have backed.
+            // Where nobody else votes, there is nobody either whose leadership an earlier process
+            // of this node may have backed.
             let wait = group.votes_from.saturating_duration_since(Instant::now());
             let is_alone = group.until(wait, Group::is_only_voter).await;
             let elected = match is_alone {
@@ -258,7 +261,8 @@ impl Group {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Hands an entry to openraft within the call; only while its queue is full, a task waits for room, and what comes meanwhile stays behind.
+    /// Hands an entry to openraft within the call; only while its queue is full, a task waits for
+    /// room, and what comes meanwhile stays behind.
     pub(crate) fn propose(self: &Arc<Self>, term: u64, payload: Bytes) -> bool {
         if self.feed.leading() != Some(term) {
             return false;
@@ -332,7 +336,8 @@ impl Group {
         loop {
             self.release.notified().await;
             let below = self.released_below.load(Ordering::Acquire);
-            // Whatever the replica had been given when it released the entries, it has given up their being needed.
+            // The replica's state, with all that it had been given when it released the entries,
+            // needs them no more.
             let (applied, _) = self.feed.progress();
             let Some(applied) = applied else { continue };
             loop {
@@ -467,7 +472,8 @@ impl Group {
     }
 }
 
-/// Those of the newest membership, which counts from when it is in the log, and of the committed one, which is back if that entry is lost.
+/// The voters of the newest membership, which counts from when it is in the log, and of the
+/// committed one, which is back if that entry is lost.
 fn voter_sets(now: &Metrics) -> Vec<Vec<NodeId>> {
     let both = [&now.membership_config, &now.committed_membership_config];
     let sets = both

@@ -221,15 +221,16 @@ impl Shards {
         }
     }
 
-    /// Whether this node leads the shard and a majority has backed it within the last `lease`. As long as `lease` is no longer
-    /// than [`ShardsConfig::lease`], nobody else can have been elected.
+    /// Whether this node leads the shard and a majority has backed it within the last `lease`. As
+    /// long as `lease` is no longer than [`ShardsConfig::lease`], nobody else can have been
+    /// elected.
     #[must_use]
     pub fn backed_within(&self, shard: ShardId, lease: Duration) -> bool {
         self.group(shard)
             .is_some_and(|group| group.backed_within(lease))
     }
 
-    /// What can be told of a shard's group now; None if it does not run here.
+    /// The status of a shard's group now; None if it does not run here.
     #[must_use]
     pub fn status(&self, shard: ShardId) -> Option<ShardStatus> {
         Some(self.group(shard)?.status())
@@ -302,8 +303,9 @@ impl Shards {
         self.inner.wire.set(None);
     }
 
-    /// Stops a shard's group on this node and removes its state and its log: the node is no replica any more. What was voted for is remembered.
-    /// The group may be opened again later, if the node becomes a replica again. What a crash or a failing disk leaves is removed then.
+    /// Stops a shard's group on this node and removes its state and its log: the node is no replica
+    /// any more. The vote is remembered. The group may be opened again later, if the node becomes a
+    /// replica again. Leftovers of a crash or a failing disk are removed then.
     pub async fn close(&self, shard: ShardId) {
         let busy = self.busy(shard);
         let _one_at_a_time = busy.lock().await;
@@ -316,8 +318,9 @@ impl Shards {
         }
     }
 
-    /// Stops a shard's group on this node, and leaves all that is stored: others count on what this replica has acknowledged and voted for, so it must not begin anew. It
-    /// stays in its place and takes part in nothing: [`Self::open`] changes nothing until the node is started again.
+    /// Stops a shard's group on this node, and leaves all that is stored: others count on what this
+    /// replica has acknowledged and voted for, so it must not begin anew. It stays in its place and
+    /// takes part in nothing: [`Self::open`] changes nothing until the node is started again.
     pub async fn halt(&self, shard: ShardId) {
         let busy = self.busy(shard);
         let _one_at_a_time = busy.lock().await;
@@ -331,7 +334,8 @@ impl Shards {
         tracing::warn!(%from, ?class, ?frame, "an unknown message for a shard came");
     }
 
-    /// A request on one of the shards' classes ([`TrafficClass::Shard`], [`TrafficClass::ShardHeartbeat`]).
+    /// A request on one of the shards' classes ([`TrafficClass::Shard`],
+    /// [`TrafficClass::ShardHeartbeat`]).
     pub fn on_request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
         self.serve(from, class, frame, Answer::Transport(reply));
     }

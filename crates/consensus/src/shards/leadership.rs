@@ -1,4 +1,5 @@
-//! Who leads a shard: what openraft says is told to the replica, and a leader that must not go on hands over.
+//! A shard's leadership: openraft's view of it is told to the replica, and a leader that must not
+//! go on hands over.
 //!
 //! A leader hands over when it is asked to, when it is no member any more, and when openraft did not take one of its entries
 //! (because no majority had answered for a lease) though it still leads: the term is fenced then, and only a new one helps.
@@ -23,7 +24,8 @@ const NEAR: Duration = Duration::from_secs(5);
 const NEAR_ENTRIES: u64 = 64;
 const MOMENT: Duration = Duration::from_millis(250);
 
-/// Where a leader's log ended a moment ago. What a far replica of a busy shard lacks is counted in entries that are on their way to it.
+/// Where a leader's log ended a moment ago. The lag of a far replica of a busy shard is counted in
+/// entries that are on their way to it.
 #[derive(Debug, Default)]
 pub(super) struct Trail {
     noted: Option<Instant>,

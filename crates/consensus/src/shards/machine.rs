@@ -126,7 +126,7 @@ impl RaftStateMachine<Types> for ShardMachine {
     ) -> Result<(), io::Error> {
         match snapshot {
             SnapshotData::Staged => {}
-            // What is durable in place is installed.
+            // A snapshot that is durable in place is installed already.
             SnapshotData::Durable => return Ok(()),
             SnapshotData::View(_) | SnapshotData::Coming(_) | SnapshotData::Received(_) => {
                 return Err(Malformed::new("snapshot", "it was not staged").io());

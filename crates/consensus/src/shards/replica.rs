@@ -1,4 +1,4 @@
-//! What a shard's group needs from whoever keeps the shard's state, and what it tells it.
+//! The interface between a shard's group and the keeper of the shard's state.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -32,14 +32,16 @@ pub trait Replica: Send + Sync + 'static {
         first: bool,
     ) -> BoxFuture<'static, Result<(), StorageError>>;
 
-    /// What was staged replaces the state, atomically and durably, with this position. Entries given next follow it.
+    /// The staged snapshot replaces the state, atomically and durably, with this position. Entries
+    /// given next follow it.
     fn install(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>>;
 
-    /// This node is no replica any more: the state goes. Resolves when that is durable, and only then does the log go: whoever found a state without the entries
-    /// behind it would take part in elections with what it has. What follows, if anything does, is for a new replica.
+    /// This node is no replica any more: the state goes. Resolves when that is durable, and only
+    /// then does the log go: a node that found a state without the entries behind it would take
+    /// part in elections with what it has. Later calls, if there are any, are for a new replica.
     fn forget(&self) -> BoxFuture<'static, Result<(), StorageError>>;
 
-    /// Who leads, as this node sees it; in order with [`Self::apply`].
+    /// The shard's leadership, as this node sees it; in order with [`Self::apply`].
     fn leadership(&self, leadership: Leadership);
 }
 
@@ -50,11 +52,12 @@ pub struct Committed {
     pub index: u64,
     /// The term of the leader that wrote it.
     pub term: u64,
-    /// What was proposed; shares memory with the log's cache. Empty for entries of the group itself.
+    /// The proposed bytes; shares memory with the log's cache. Empty for entries of the group
+    /// itself.
     pub payload: Bytes,
 }
 
-/// Who leads, as this node sees it.
+/// A shard's leadership, as this node sees it.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Leadership {
     /// This node leads in this term and was given all entries of earlier terms: it may propose, and nobody else has since.
@@ -62,11 +65,12 @@ pub enum Leadership {
         /// The term to propose in.
         term: u64,
     },
-    /// Another node leads, or none that this node knows of. What was proposed here and not applied may still be applied, or be lost.
+    /// Another node leads, or none that this node knows of. Entries that were proposed here and not
+    /// applied may still be applied, or be lost.
     Following {
         /// The newest term that this node knows of.
         term: u64,
-        /// Who leads in it.
+        /// The leader of that term.
         leader: Option<NodeId>,
     },
 }

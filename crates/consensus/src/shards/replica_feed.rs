@@ -1,12 +1,14 @@
-//! What a replica is told, in one order: entries, leadership, checkpoints, views.
+//! The calls to a replica, in one order: entries, leadership, checkpoints, views.
 //!
-//! Two parties know parts of it: the machine knows which entries are applied, the group's task knows what openraft says of
-//! leadership. Whoever learns something says it under one lock, so that the replica hears "you lead" only behind the own first
-//! entry of the term, and "you lead no more" behind all that was applied before.
+//! Two parties know parts of it: the machine knows which entries are applied, the group's task
+//! knows what openraft says of leadership. The one that learns something says it under one lock, so
+//! that the replica hears "you lead" only behind the own first entry of the term, and "you lead no
+//! more" behind all that was applied before.
 //!
-//! A term can be **fenced**: this node proposes no more in it, though openraft may still lead. From that instant the log stores
-//! what this node has proposed in it without the payloads (openraft has taken some that were already on their way), so what was
-//! proposed in a term and is applied is always a beginning of what was proposed, without gaps. A fenced term never leads again.
+//! A term can be **fenced**: this node proposes no more in it, though openraft may still lead. From
+//! that instant the log stores what this node has proposed in it without the payloads (openraft has
+//! taken some that were already on their way), so what was proposed in a term and is applied is
+//! always a beginning of what was proposed, without gaps. A fenced term never leads again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,7 +40,7 @@ pub(crate) struct ReplicaFeed {
     known: Mutex<Known>,
 }
 
-/// What is known of entries and leadership.
+/// The known state of entries and leadership.
 struct Known {
     position: Position,
     /// The last position that is known to be durable.
@@ -172,7 +174,8 @@ impl ReplicaFeed {
         }
     }
 
-    /// What openraft says of leadership: the term in which this node leads, if it does; the newest term, and who leads in it.
+    /// Takes openraft's view of leadership: the term in which this node leads, if it does; the
+    /// newest term, and who leads in it.
     pub(crate) fn heard(&self, elected: Option<u64>, term: u64, leader: Option<NodeId>) {
         let mut known = self.known.lock();
         (known.elected, known.term, known.leader) = (elected, term, leader);
@@ -205,7 +208,7 @@ impl ReplicaFeed {
         }
         if let Some(Leadership::Leading { term: before }) = known.said {
             self.leading.store(0, Ordering::Release);
-            // What is still on its way to openraft must not be stored behind what was lost.
+            // Entries still on their way to openraft must not be stored behind lost ones.
             self.fenced.fetch_max(before, Ordering::AcqRel);
             if let Leadership::Leading { term } = now {
                 self.replica
@@ -409,7 +412,7 @@ mod tests {
             (feed.leading(), listener.heard()),
             (None, vec!["0 entries".into()])
         );
-        // What was led in is fenced when it is lost.
+        // A term that this node led in is fenced when it is lost.
         feed.heard(Some(3), 3, Some(NodeId(1)));
         feed.apply(Vec::new(), LogId::new(leader(3, 1), 2), None);
         assert_eq!(feed.leading(), Some(3));

@@ -1,4 +1,4 @@
-//! What a shard's group answers to other nodes.
+//! The answers of a shard's group to other nodes.
 //!
 //! Calls come from the transport's tasks and return at once; appends reach openraft in the order of their arrival.
 
@@ -61,7 +61,7 @@ impl Group {
             )));
         }
         let spawn = |rest| drop(self.spawn(rest));
-        // What a leader hands over, it counts on no more.
+        // A leader that hands over counts on its lease no more.
         let may_vote =
             |candidacy: &Candidacy| candidacy.transfer || Instant::now() >= self.votes_from;
         let (raft, following) = (self.raft.clone(), Arc::clone(&self.following));

@@ -1,4 +1,4 @@
-//! What can be told of a shard's group, for people and for whoever places replicas.
+//! The status of a shard's group, for people and for the placement of replicas.
 
 use warren_model::{NodeId, ShardId};
 
@@ -7,7 +7,7 @@ use warren_model::{NodeId, ShardId};
 pub struct ShardStatus {
     /// The shard.
     pub shard: ShardId,
-    /// Who leads, as this node knows.
+    /// The leader, as this node knows.
     pub leader: Option<NodeId>,
     /// The term in which this node leads and takes proposals.
     pub leading: Option<u64>,

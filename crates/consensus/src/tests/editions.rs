@@ -46,8 +46,7 @@ impl World {
     }
 }
 
-/// Whoever it was, a leader or not, it notices at once, and promises nothing, whatever the others
-/// ask of it.
+/// The node, a leader or not, notices at once, and promises nothing, whatever the others ask of it.
 #[tokio::test(start_paused = true)]
 async fn a_node_on_an_older_copy_takes_part_in_nothing() {
     for victim in NAMES {
@@ -180,7 +179,8 @@ async fn a_loss_that_is_accepted_is_made_good_by_the_other_one() {
     }
 }
 
-/// A restart in order, of one node after the other and with one of them away, costs no time to speak of.
+/// A restart in order, of one node after the other and with one of them away, costs no time to
+/// speak of.
 #[tokio::test(start_paused = true)]
 async fn a_restart_waits_for_nobody_who_is_away() {
     let mut world = World::cluster(&NAMES).await;

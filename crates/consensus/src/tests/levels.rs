@@ -125,7 +125,8 @@ async fn a_node_that_knows_less_than_its_cluster_is_not_let_in() {
     assert_eq!(world.at("a").admit(&newer), Ok(()));
 }
 
-/// Whoever runs the release before cannot say what it knows of a node's data, and is not waited for.
+/// A node that runs the release before cannot say what it knows of a node's data, and is not waited
+/// for.
 #[tokio::test(start_paused = true)]
 async fn an_upgraded_node_takes_part_at_once() {
     for away in [None, Some("c")] {

@@ -22,7 +22,7 @@ pub(crate) struct Net {
     state: Mutex<State>,
 }
 
-/// What is on its way in one direction: when it arrives, over which link.
+/// Deliveries under way in one direction: when each arrives, over which link.
 type Queue = mpsc::UnboundedSender<(tokio::time::Instant, u64, Delivery)>;
 
 #[derive(Default)]

@@ -91,7 +91,7 @@ async fn exchanges_that_are_not_durable_end_with_the_cluster() {
                 "at {name} without {away}"
             );
         }
-        // What is declared now stays.
+        // An exchange that is declared now stays.
         world
             .at(rest[0])
             .propose(declare(), DEADLINE)
@@ -170,7 +170,7 @@ async fn who_lacks_purged_entries_gets_a_snapshot() {
     );
     assert!(has_queue(world.at(&away), "early") && has_queue(world.at(&away), "q999"));
     world.assert_equal().await;
-    // What it got is durable.
+    // The state that it got is durable.
     world.power_off(&away).await;
     world.start(&away).await;
     // Before it can have heard anything of the others.

@@ -25,7 +25,7 @@ pub(crate) struct World {
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     incarnation: u64,
-    /// What its next start knows.
+    /// The level that its next start knows.
     pub(crate) knows: Level,
     seeds: Vec<PeerAddress>,
     pub(crate) disk: Disk,

@@ -37,7 +37,7 @@ struct Home {
     place: u32,
 }
 
-/// What is hashed.
+/// The part of a message that is hashed.
 #[derive(Clone, Debug)]
 enum Input {
     RoutingKey,
@@ -58,7 +58,7 @@ struct Member {
     destination: End,
     /// Stable hash of the destination's kind and name.
     seed: u64,
-    /// Settles draws that are equal to the last bit, which takes two names of one hash.
+    /// Decides draws that are equal to the last bit, which takes two names of one hash.
     name: Arc<str>,
 }
 

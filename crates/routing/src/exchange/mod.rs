@@ -42,7 +42,7 @@ pub(crate) struct Exchange {
     pub matcher: Matcher,
 }
 
-/// What a matcher may see and thread while a binding is added or removed.
+/// The parts of the table that a matcher may see and thread while a binding is added or removed.
 pub(crate) struct Store<'a> {
     pub bindings: &'a mut Bindings,
     pub names: &'a mut Names,
@@ -57,7 +57,7 @@ pub(crate) struct NewBinding<'a> {
     pub arguments: Table<'a>,
 }
 
-/// What a matcher may see while it routes.
+/// The parts of the table that a matcher may see while it routes.
 #[derive(Clone, Copy)]
 pub(crate) struct Lookup<'a, 'm> {
     pub bindings: &'a Bindings,

@@ -28,7 +28,7 @@ pub(crate) struct Topic {
 #[derive(Clone, Debug)]
 struct Node {
     parent: u32,
-    /// What leads here from the parent: a symbol's number, [`STAR`] or [`HASH`].
+    /// The word that leads here from the parent: a symbol's number, [`STAR`] or [`HASH`].
     word: u32,
     star: u32,
     hash: u32,

@@ -23,7 +23,7 @@ pub const fn session(node: u64, number: u64) -> SessionId {
 
 pub struct World {
     pub table: Table,
-    /// What a storage that follows the changes holds.
+    /// The contents of a storage that follows the changes.
     pub mirror: BTreeMap<Vec<u8>, Vec<u8>>,
     pub events: Vec<Event>,
 }

@@ -375,7 +375,7 @@ fn the_connections_close_ok_waits_and_nothing_counts_meanwhile() {
     );
     peer.calls();
     let close = frame(0, close_connection(200, "bye", (0, 0)));
-    // What comes in the same read as the close is ignored, as is what comes later.
+    // Frames in the same read as the close are ignored, as are later ones.
     peer.send(&[&close[..], &close, &noise()].concat());
     peer.expect(&[M(
         2,

@@ -352,7 +352,7 @@ fn gets_from_ever_new_queues_do_not_add_up() {
         }
     }
     assert!(most <= 64, "{most}");
-    // What holds a message is kept, and can be settled.
+    // A delivery that is still held is kept, and can be settled.
     peer.method(
         1,
         BasicAck {
@@ -522,7 +522,7 @@ fn the_client_cancels_and_keeps_what_it_holds() {
         },
     );
     assert_eq!(peer.host.asked[0].2, Request::Cancel { consumer });
-    // What was on its way still comes.
+    // A delivery that was on its way still comes.
     peer.deliver(consumer, 16, false);
     assert!(!peer.session.out().is_empty());
     peer.session.out().clear();

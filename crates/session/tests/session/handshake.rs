@@ -249,7 +249,7 @@ fn tuned_values_beyond_what_was_offered() {
         let mut peer = logged_in(Limits::default());
         peer.send(&tune_ok(channel_max, frame_max, 60));
         peer.expect_connection_close(530, &text, (10, 31));
-        // What follows is ignored, and close-ok ends it.
+        // Later frames are ignored, and close-ok ends it.
         peer.send(&open_vhost("/"));
         peer.expect(&[]);
         peer.method(0, Method::ConnectionCloseOk);

@@ -346,7 +346,7 @@ fn damaged_streams_never_break_the_session() {
             Phase::Closing | Phase::Closed => {
                 refused += 1;
                 assert_eq!(peer.session.channel_count(), 0, "seed {seed}");
-                // What the host was told to serve is released, all of it.
+                // All consumers that the host was told to serve are released.
                 peer.send(&frame(1, consume("late", false)));
                 assert!(peer.host.asked.is_empty());
             }

@@ -38,7 +38,8 @@ pub enum Call {
     RollBack(u16),
 }
 
-/// Queues and exchanges are what the test puts there; `amq.*` names are reserved. What becomes of a publish goes by its exchange's name.
+/// Queues and exchanges are what the test puts there; `amq.*` names are reserved. The outcome of a
+/// publish goes by its exchange's name.
 #[derive(Default)]
 pub struct FakeHost {
     pub calls: Vec<Call>,
@@ -72,7 +73,7 @@ pub struct FakeHost {
 }
 
 impl FakeHost {
-    /// What a publish to this exchange comes to.
+    /// The outcome of a publish to this exchange.
     fn route(exchange: &[u8]) -> Published {
         match exchange {
             b"fan" => Published::Routed(2),

@@ -483,7 +483,7 @@ fn declares_of_what_is_there() {
             405,
             locked,
         ),
-        // Whoever may do nothing with a name does not learn that there is no such queue.
+        // A user who may do nothing with a name does not learn that there is no such queue.
         (
             QueueDeclare {
                 passive: true,

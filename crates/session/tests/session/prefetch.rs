@@ -423,7 +423,8 @@ impl World {
                 let (&number, _) = self.tags.iter().nth(rng.below(self.tags.len())).unwrap();
                 let tag = self.tags.remove(&number).unwrap();
                 if rng.one_in(2) {
-                    // The owner is gone, with all that was under way. What the client holds, it may still settle.
+                    // The owner is gone, with all that was under way. The client may still settle
+                    // the deliveries that it holds.
                     self.owners.remove(&number);
                     self.out.remove(&number);
                     self.peer.session.cancelled(number, &mut self.peer.host);

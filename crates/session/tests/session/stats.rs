@@ -1,4 +1,4 @@
-//! What is told of channels and consumers.
+//! The statistics of channels and consumers.
 
 use crate::peer::{Peer, publish};
 use warren_protocol as wire;

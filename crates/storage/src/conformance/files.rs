@@ -1,4 +1,5 @@
-//! What harnesses of engines with files need: a folder as a killed process leaves it, and damaged records.
+//! Helpers for harnesses of engines with files: a folder as a killed process leaves it, and damaged
+//! records.
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -119,7 +119,8 @@ pub fn appends_that_do_not_follow_are_refused(harness: &dyn Harness) {
     assert_eq!(storage.log().bounds(2).unwrap(), bounds(0, 0));
 }
 
-/// What is appended after a truncation is read, also after a restart, whether few or many entries were truncated.
+/// Entries appended after a truncation are read, also after a restart, whether few or many entries
+/// were truncated.
 pub fn truncated_entries_are_replaced(harness: &dyn Harness) {
     let mut storage = harness.open();
     let log = storage.log();
@@ -319,7 +320,8 @@ pub fn records_are_replaced(harness: &dyn Harness) {
     }
 }
 
-/// What `done` said is there after a kill or a power loss, and what came after it is there in part or not at all.
+/// Writes that `done` has reported are there after a kill or a power loss, and later ones are there
+/// in part or not at all.
 pub fn what_was_answered_survives(harness: &dyn Harness) {
     let mut storage = harness.open();
     let mut last = 0;
@@ -387,7 +389,8 @@ pub fn calls_cut_short_leave_a_prefix(harness: &dyn Harness) {
     }
 }
 
-/// Whatever a log has been through, it is the same when it is opened again: overwritten, purged and appended many times over.
+/// A log is the same when it is opened again, even if it was overwritten, purged and appended to
+/// many times over.
 pub fn long_histories_open_again(harness: &dyn Harness) {
     let mut storage = harness.open();
     let mut expected: Vec<LogEntry> = Vec::new();

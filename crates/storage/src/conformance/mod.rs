@@ -1,5 +1,5 @@
-//! What every engine must do. An engine gives a [`Harness`] and gets its tests from
-//! [`conformance_tests!`](crate::conformance_tests).
+//! The conformance suite, which every engine must pass. An engine gives a [`Harness`] and gets its
+//! tests from [`conformance_tests!`](crate::conformance_tests).
 //!
 //! Each test begins with an empty storage. Nothing here depends on how fast an engine is: waits have a deadline.
 

@@ -147,7 +147,8 @@ pub fn scans_look_at_a_fixed_view(harness: &dyn Harness) {
     );
 }
 
-/// What was written before a sync is there after a kill or a power loss, and after it whole writes in order.
+/// State written before a sync is there after a kill or a power loss, and after it whole writes in
+/// order.
 pub fn synced_state_survives(harness: &dyn Harness) {
     let mut storage = harness.open();
     for round in 0..4 {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a [`Spawner`] runs when the time has passed.
+/// The job that a [`Spawner`] runs when the time has passed.
 pub type Job = Box<dyn FnOnce() + Send>;
 
 /// Runs a job once after a duration, on the simulator's clock. It must not run the job before it returns.

@@ -25,9 +25,9 @@ pub(super) struct Platter {
     /// Counts processes: handles of an earlier one are dead.
     pub(super) epoch: u64,
     pub(super) closed: bool,
-    /// What reads see.
+    /// The logs as reads see them.
     pub(super) logs: Logs,
-    /// What survives a power loss.
+    /// The logs as they survive a power loss.
     pub(super) logs_synced: Logs,
     /// Log calls in order that no sync has covered yet.
     pub(super) waiting: VecDeque<Waiting>,
@@ -75,8 +75,9 @@ impl Disk {
         Disk::default()
     }
 
-    /// Opens the disk for a new process. A process that still has it open is dead from now on: what it wrote stays, since
-    /// the operating system has it, but its `done`s are dropped. What the opened storage serves is durable.
+    /// Opens the disk for a new process. A process that still has it open is dead from now on: what
+    /// it wrote stays, since the operating system has it, but its `done`s are dropped. All data
+    /// that the opened storage serves is durable.
     #[must_use]
     pub fn open(&self) -> MemoryStorage {
         let (epoch, dropped) = {

@@ -1,4 +1,5 @@
-//! What a simulator may do to a disk: power loss, failing syncs, a full or slow disk, flipped bits.
+//! The faults that a simulator may inject into a disk: power loss, failing syncs, a full or slow
+//! disk, flipped bits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -181,7 +182,8 @@ impl Disk {
     }
 }
 
-/// What is left of a write that the power loss caught: of an append a prefix of its entries and a cut record; else nothing.
+/// The remnant of a write that the power loss caught: of an append a prefix of its entries and a
+/// cut record; else nothing.
 fn tear(change: &Change, draw: &mut impl FnMut(u64) -> u64) -> Option<Change> {
     match change {
         Change::Append {

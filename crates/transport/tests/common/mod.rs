@@ -1,4 +1,5 @@
-//! What the tests share: certificates made on the spot, nodes on loopback, and a handler that writes down what it is told.
+//! Shared test helpers: certificates made on the spot, nodes on loopback, and a handler that writes
+//! down what it is told.
 #![allow(dead_code, clippy::unwrap_used, missing_docs)]
 
 use bytes::Bytes;
@@ -48,7 +49,7 @@ impl Ca {
         )
     }
 
-    /// Those of whoever has these DNS names, for these uses.
+    /// The certificate and key of a holder of these DNS names, for these uses.
     pub fn issue_for(
         &self,
         names: Vec<String>,
@@ -74,7 +75,7 @@ impl Ca {
     }
 }
 
-/// What a handler was told.
+/// A call that a handler got.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Told {
     Up(String, LinkId),
@@ -93,7 +94,8 @@ pub struct Log {
     pub unwanted: Mutex<Vec<(String, String)>>,
     /// Messages are not kept.
     pub discards: AtomicBool,
-    /// While held, messages on the Publish stream are not taken in. Needs a runtime of several threads.
+    /// While this is locked, messages on the Publish stream are not taken in. Needs a runtime of
+    /// several threads.
     pub gate: Mutex<()>,
 }
 

@@ -130,7 +130,8 @@ async fn the_first_two_do_not_lead(mut world: World) {
     assert_eq!(texts(&entries).last().unwrap(), "to the new ones");
 }
 
-/// Who was removed has nothing any more, and would vote for anybody: with one that slept through the change it would be a majority of the earlier replicas.
+/// A replica that was removed has nothing any more, and would vote for anybody: with one that slept
+/// through the change it would be a majority of the earlier replicas.
 #[tokio::test(start_paused = true)]
 async fn a_removed_replica_gives_no_majority_to_one_that_lacks_entries() {
     let mut world = without_the_first().await;
@@ -204,8 +205,9 @@ async fn changes_that_cannot_be_are_refused() {
     assert_eq!(texts(&world.equal(&three).await), ["goes on", "after"]);
 }
 
-/// What is left of a replica that was being removed when the power went takes part in nothing: with one that slept through the change it would be a majority of the earlier
-/// replicas, and lead without what the others have.
+/// The remnant of a replica that was being removed when the power went takes part in nothing: with
+/// one that slept through the change it would be a majority of the earlier replicas, and lead
+/// without what the others have.
 #[tokio::test(start_paused = true)]
 async fn a_removal_that_was_cut_short_leaves_no_replica() {
     let mut cut_short = 0;

@@ -191,8 +191,8 @@ async fn a_term_in_which_an_entry_was_refused_is_given_up() {
     }
 }
 
-/// Of five voters two may have an entry that is neither committed nor lost: the one that proposed it has another leader's in its place,
-/// and is sent it again by a third leader.
+/// Of five voters two may have an entry that is neither committed nor lost: the one that proposed
+/// it has another leader's in its place, and is sent it again by a third leader.
 #[tokio::test(start_paused = true)]
 async fn an_entry_comes_back_whole_to_the_leader_that_proposed_it() {
     let all = [1, 2, 3, 4, 5];
@@ -245,8 +245,8 @@ async fn an_entry_comes_back_whole_to_the_leader_that_proposed_it() {
     assert_eq!(texts(&entries), ["before", "kept"]);
 }
 
-/// A replica that has backed a leader and was restarted at once must not help another to be elected while the leader counts
-/// on it.
+/// A replica that has backed a leader and was restarted at once must not help another to be elected
+/// while the leader counts on it.
 #[tokio::test(start_paused = true)]
 async fn a_restarted_replica_keeps_to_the_lease_that_it_gave() {
     let mut world = World::founded(&[1, 2, 3]).await;
@@ -350,7 +350,7 @@ async fn leadership_is_handed_over_under_load() {
     );
 }
 
-/// What is on its way to it, it always lacks.
+/// A far replica always lacks the entries that are on their way to it.
 #[tokio::test(start_paused = true)]
 async fn a_far_replica_is_given_a_busy_shard() {
     let world = World::founded(&[1, 2, 3]).await;
@@ -443,7 +443,8 @@ async fn a_replica_that_lacks_a_committed_entry_stops_and_names_it() {
     assert_eq!(texts(&entries), ["before", "missing"]);
 }
 
-/// Whoever has done much in one turn is to give way, and is told by each channel that it is not ready.
+/// A task that has done much in one turn is to give way, and is told by each channel that it is not
+/// ready.
 #[tokio::test(start_paused = true)]
 async fn entries_keep_their_order_whatever_the_proposing_task_did_before() {
     let world = World::founded(&[1]).await;

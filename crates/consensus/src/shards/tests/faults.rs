@@ -1,4 +1,5 @@
-//! Whatever the network does: all replicas apply the same, and of what a leader proposed in a term a beginning.
+//! All replicas apply the same entries, and a prefix of those that a leader proposed in a term,
+//! whatever the network does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,7 +79,7 @@ async fn run(seed: u64) -> (usize, u64) {
         assert_eq!(*payload, format!("{term} {number}"), "seed {seed}: a gap");
         *number += 1;
     }
-    // What was taken in the last term is applied, unless the replica heard that it lost it.
+    // Entries taken in the last term are applied, unless the replica heard that it lost the term.
     let (_, last) = world.leader().await;
     assert_eq!(applied.get(&last), proposed.get(&last), "seed {seed}");
     let lost = proposed

@@ -12,7 +12,7 @@ use warren_storage::{Scan, Space, StateStore, StorageError, Write};
 
 use crate::{Committed, Leadership, Replica};
 
-/// What a keeper was told and what it holds, in the order of its channel.
+/// The calls that a keeper got and its state, in the order of its channel.
 #[derive(Default, Clone, Debug)]
 pub(super) struct Seen {
     /// Payloads with their index and term, of the state's whole life.

@@ -1,4 +1,5 @@
-//! A network in virtual time: every class between two nodes is ordered, takes a while, and can be cut.
+//! A network in virtual time: every class between two nodes is ordered, takes a while, and can be
+//! cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +36,7 @@ struct State {
     /// Nodes whose process is gone, and since when.
     gone: BTreeMap<NodeId, Instant>,
     queues: BTreeMap<(NodeId, NodeId, u8), Queue>,
-    /// What it takes longer to these nodes and back, each way.
+    /// The extra delay to these nodes and back, each way.
     far: BTreeMap<NodeId, Duration>,
     /// Bytes that were sent on each class.
     sent: BTreeMap<u8, usize>,

@@ -97,7 +97,7 @@ async fn who_lacks_purged_entries_gets_a_view() {
         (away.matched == world.seen(leader).last).then_some(())
     })
     .await;
-    // What it got is durable, and the log goes on behind it.
+    // The state that it got is durable, and the log goes on behind it.
     world.power_off(away).await;
     world.start(away, None).await;
     world.propose("later").await;
