@@ -8,7 +8,7 @@ use rcgen::{
 };
 use warren_transport::{SERVER_NAME, Tls};
 
-/// What each node shows to the others.
+/// The certificates that the nodes show to each other.
 #[derive(Clone, Debug)]
 pub struct Certificates {
     nodes: Vec<Tls>,

@@ -43,7 +43,7 @@ struct Inner {
     /// Copies of disks that are to be put back, by node.
     copies: RefCell<Vec<Option<Disk>>>,
     networks: Vec<HostNetwork>,
-    /// What nodes are told to do, by node.
+    /// Pending orders, by node.
     orders: RefCell<Vec<VecDeque<Order>>>,
     /// The further node has been told to join.
     joined: Cell<bool>,
@@ -55,11 +55,11 @@ struct Inner {
     damage: RefCell<Vec<Damage>>,
     /// Nodes that have set damaged data aside and are to be started again.
     healing: RefCell<Vec<usize>>,
-    /// What each node's next start knows.
+    /// The level that each node knows at its next start.
     knows: RefCell<Vec<Level>>,
 }
 
-/// What has become of a disk that rots.
+/// The state of a disk that rots.
 #[derive(Default)]
 struct Damage {
     rotten: Vec<Rot>,
@@ -74,13 +74,13 @@ struct Damage {
 /// How a process's life ended.
 enum End {
     Stopped,
-    /// What it stored is damaged, and the others can do without it.
+    /// Its stored data is damaged, and the others can do without it.
     Damaged,
-    /// What it stored is older than it was.
+    /// Its stored data is older than it was.
     Older(Remedy),
 }
 
-/// What a node is told to do.
+/// An order to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Order {
     /// To stop in good order.
@@ -201,7 +201,7 @@ impl Cluster {
         self.inner.damage.borrow_mut()[node].rotten.extend(rotten);
     }
 
-    /// What has rotted of a node's disk is well again. Whether its process has read some of it meanwhile.
+    /// Heals the rot on a node's disk. Returns whether its process has read some of it meanwhile.
     pub(crate) fn unrot(&self, node: usize) -> bool {
         let damage = &mut self.inner.damage.borrow_mut()[node];
         self.disk(node).unrot(&std::mem::take(&mut damage.rotten));
@@ -298,7 +298,7 @@ impl Cluster {
         let start = oracle.node_starts(number);
         self.inner.orders.borrow_mut()[number].clear();
         self.inner.damage.borrow_mut()[number].found = false;
-        // What an earlier process had open, the system has closed.
+        // The system has closed an earlier process's sockets.
         self.inner.networks[number].close_all();
         let (storage, network) = (
             Arc::new(self.disk(number).open()),
@@ -420,7 +420,7 @@ impl Cluster {
     }
 }
 
-/// What a node knows at first. One that joins a cluster is of its newest release.
+/// The level that a node knows at first. One that joins a cluster is of its newest release.
 fn first_level(options: &Options, node: usize) -> Level {
     if options.kinds.contains(&Kind::Upgrade) && node < options.nodes {
         Level::FIRST
@@ -484,7 +484,7 @@ async fn move_shard(node: Arc<Node>, shard: ShardId, to: NodeId) {
         .await;
 }
 
-/// Asks for so many replicas of each queue, as an operator would. What shards have queues follow.
+/// Asks for so many replicas of each queue, as an operator would. Shards that have queues follow.
 async fn replicate(node: Arc<Node>, replicas: u32) {
     let size = ("target-group-size", OwnedValue::I64(replicas.into()));
     let policy = Policy {

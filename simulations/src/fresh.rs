@@ -9,7 +9,7 @@ use warren_simulations::options::{BRIEF, INSPECTIONS, LEADERS, METADATA, QUEUES,
 /// So many short seeds there are to draw from: as many as of each other sort.
 const BRIEF_DRAWN: u64 = 1_000_000;
 
-/// What stands for the commit that is checked out.
+/// The revision that stands for the commit that is checked out.
 pub(crate) const HEAD: &str = "HEAD";
 
 /// A commit's whole id.

@@ -115,7 +115,8 @@ enum Action {
     },
     /// Runs the seeds that once failed.
     Pinned {
-        /// Begins no further seed after so many minutes of real time, and says how many were left out.
+        /// Begins no further seed after so many minutes of real time, and says how many were left
+        /// out.
         #[arg(long, value_name = "MINUTES")]
         limit: Option<f64>,
     },
@@ -368,7 +369,8 @@ fn bench(seed: u64, minutes: f64, shards: u16) -> anyhow::Result<bool> {
 
 /// How long this process has had a core so far, where the system says so.
 fn core_time() -> Option<Duration> {
-    /// What the system counts processes' time in, for programs: a hundredth of a second on every platform that there is.
+    /// The unit in which the system reports processes' time to programs: a hundredth of a second on
+    /// every platform that there is.
     const TICK: Duration = Duration::from_millis(10);
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The name, in brackets, may hold blanks itself. Behind it, the 12th and 13th: in the program, and in the system for it.
@@ -378,7 +380,7 @@ fn core_time() -> Option<Duration> {
     Some(TICK * (time()? + time()?))
 }
 
-/// What a person needs to know of a failed run.
+/// Prints the details that a person needs to know of a failed run.
 fn explain(report: &Report, minutes: Option<f64>) {
     let Some(violation) = &report.violation else {
         return;

@@ -26,7 +26,7 @@ pub(crate) fn plant() -> anyhow::Result<()> {
     }
 }
 
-/// What to look for, and how.
+/// The bugs to look for, and how.
 pub(crate) struct Search {
     /// Besides the seeds that are known to find a bug; some of each kind if none are given.
     pub(crate) seeds: Option<Vec<u64>>,
@@ -66,7 +66,7 @@ pub(crate) fn find(search: &Search) -> anyhow::Result<bool> {
         let others = others.iter().filter(|seed| !first.contains(seed));
         let others: Vec<u64> = others.copied().collect();
         let mut found = Found::default();
-        // What is known to find it comes alone: in most cases nothing else has to be run.
+        // The seeds known to find it run first, alone: in most cases nothing else has to be run.
         for seeds in [first, &others] {
             if !search.short || found.seeds.is_empty() {
                 look_for(bug, seeds, search, &mut plain, &mut found)?;

@@ -23,7 +23,7 @@ pub(crate) struct HostNetwork {
     garble: Garble,
 }
 
-/// What happens to packets that are sent, if anything does.
+/// The generator that garbles sent packets, if they are garbled.
 type Garble = Arc<Mutex<Option<StdRng>>>;
 
 /// How often a packet is sent twice.

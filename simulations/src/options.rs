@@ -1,4 +1,4 @@
-//! What a run is like, drawn from its seed: cluster, network, disks, workloads and faults.
+//! The options of a run, drawn from its seed: cluster, network, disks, workloads and faults.
 //!
 //! Swarm testing: each run has a part of the workloads and fault kinds switched off, since what is always on hides what only shows without it.
 
@@ -218,7 +218,8 @@ impl Options {
             .filter(|kind| rng.random_bool(0.35) && kind.fits(nodes))
             .collect();
         let mut faults = crate::faults::plan(&mut rng, &kinds, nodes, work);
-        // What came later draws from a generator of its own, so that seeds go on meaning what they meant.
+        // Options added later draw from a generator of their own, so that seeds go on meaning what
+        // they meant.
         let mut later = StdRng::seed_from_u64(seed ^ 0x1a7e);
         let leaves = later.random_bool(0.2) && Kind::Leave.fits(nodes);
         if leaves
@@ -408,12 +409,13 @@ impl Options {
             }
         }
         options.workloads = sorts;
-        // Who does more in a moment shows little more, and takes the time of another run.
+        // A client that does more in a moment shows little more, and takes the time of another run.
         options.think = Duration::from_millis(*pick(&mut rng, &[30, 100, 300]));
         options
     }
 
-    /// What the simulator's speed is measured by: three nodes, 16 shards, no faults, and 200 messages a second through queues on all of them.
+    /// The run that the simulator's speed is measured by: three nodes, 16 shards, no faults, and
+    /// 200 messages a second through queues on all of them.
     #[must_use]
     pub fn bench(seed: u64, work: Duration) -> Self {
         use Workload::{Consume, Publish};

@@ -27,7 +27,7 @@ pub struct Violation {
     pub invariant: &'static str,
     /// When.
     pub at: Duration,
-    /// What was seen.
+    /// The observation that breaks it.
     pub what: String,
 }
 
@@ -85,7 +85,7 @@ pub enum Phase {
     Checking,
 }
 
-/// What is known of a node.
+/// The known state of a node.
 #[derive(Default)]
 struct Seen {
     node: Option<Arc<Node>>,

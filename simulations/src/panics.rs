@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::sync::Once;
 
 thread_local! {
-    /// What has panicked on this thread since it was last asked, while a simulation runs on it.
+    /// The panics on this thread since it was last asked, while a simulation runs on it.
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn watch() {
     PANICS.with(|panics| *panics.borrow_mut() = Some(Vec::new()));
 }
 
-/// What has panicked since the last call.
+/// The panics since the last call.
 pub(crate) fn take() -> Vec<String> {
     PANICS.with(|panics| {
         panics

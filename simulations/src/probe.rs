@@ -53,7 +53,7 @@ pub(crate) async fn run(oracle: Oracle, cluster: Cluster, node: usize) {
     );
 }
 
-/// Has a message go through the node. What is wrong, if anything is.
+/// Has a message go through the node. Returns the problem, if there is one.
 async fn serves(oracle: &Oracle, node: usize, attempt: u32) -> Result<Option<String>, Failure> {
     let mut client = Client::connect(oracle, &host(node), node, 0, None).await?;
     let queue = format!("probe.{}.{attempt}", node + 1);

@@ -40,19 +40,19 @@ pub(crate) const CLIENTS: &str = "clients";
 /// How a run went.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What it was like.
+    /// Its options.
     pub options: Options,
     /// How much time was simulated.
     pub simulated: Duration,
     /// The first invariant that did not hold.
     pub violation: Option<Violation>,
-    /// What happened.
+    /// Its events.
     pub timeline: Timeline,
-    /// What was done and checked, for people: a run that does nothing proves nothing.
+    /// Counts of operations and checks, for people: a run that does nothing proves nothing.
     pub counts: Counts,
 }
 
-/// What a run has done.
+/// The counts of a run's work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
     /// Operations of clients.

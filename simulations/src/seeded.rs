@@ -15,7 +15,8 @@ thread_local! {
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// What a seeded thread's calendar says all the time, in seconds since 1970: the beginning of 2026.
+/// The date that a seeded thread's calendar shows all the time, in seconds since 1970: the
+/// beginning of 2026.
 const DATE: libc::time_t = 1_767_225_600;
 
 /// From now on this thread's system randomness comes from the seed, and its date stands still.

@@ -1,8 +1,10 @@
-//! What happened where and when: the log of the simulated processes and what the simulator itself does, in one list.
+//! A run's events, with place and time: the log of the simulated processes and the simulator's own
+//! actions, in one list.
 //!
-//! Flow: a [`Timeline`] is the tracing subscriber of a simulation's thread. turmoil enters a span that names the host whenever it runs one, which says whose
-//! event it is; the simulator adds its own with [`Timeline::note`].
-//! Cost: spans are interned by the host's name; an event costs its formatting. What nobody asked to see is not formatted.
+//! Flow: a [`Timeline`] is the tracing subscriber of a simulation's thread. turmoil enters a span
+//! that names the host whenever it runs one, which says whose event it is; the simulator adds its
+//! own with [`Timeline::note`]. Cost: spans are interned by the host's name; an event costs its
+//! formatting. An event that nobody asked to see is not formatted.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +20,7 @@ use tracing::{Event, Level, Metadata, Subscriber};
 /// Events kept of each source, to show when a run fails.
 const KEPT: usize = 60;
 
-/// What happens all the time and would push what matters out of the last events.
+/// Events that happen all the time and would push important ones out of the last events.
 const EVERYDAY: [&str; 2] = ["connection opened", "connection closed"];
 
 /// How much is taken down.

@@ -1,13 +1,14 @@
 //! The first 16 bytes of every body: which run and stream the message belongs to, its number in the stream, and when it was sent.
 //!
-//! What follows them is filler. The run keeps a message that an earlier run left behind from being counted.
+//! The rest of the body is filler. The run keeps a message that an earlier run left behind from
+//! being counted.
 
 /// Bytes of a stamp, and the smallest body.
 pub const STAMP_LEN: usize = 16;
 /// The byte that bodies are filled up with.
 pub const FILLER: u8 = b'w';
 
-/// Who sent a message, which one it is, and when.
+/// A message's sender, number and time of sending.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
     /// The run: a number that two runs hardly share.

@@ -1,4 +1,4 @@
-//! What was received, against what was sent: lost, duplicated, reordered, misrouted.
+//! Checks deliveries against publishes: lost, duplicated, reordered, misrouted.
 //!
 //! Flow: each consumer notes its deliveries in a [`Received`] of its own, without locks; at the end they are put together
 //! ([`Received::merge`]) and compared with the streams' ends ([`Received::judge`]).
@@ -13,7 +13,7 @@ use crate::body::Stamp;
 use crate::confirms::Confirms;
 use crate::plan::Plan;
 
-/// What one consumer, or all of them, received.
+/// The deliveries that one consumer, or all of them, received.
 #[derive(Debug)]
 pub struct Received {
     plan: Arc<Plan>,
@@ -45,7 +45,7 @@ pub struct Counts {
     pub foreign: u64,
 }
 
-/// What was sent in one stream.
+/// The messages sent in one stream.
 #[derive(Debug)]
 pub struct Sent<'a> {
     /// Messages written.
@@ -65,7 +65,7 @@ pub struct Verdict {
     pub missing: u64,
     /// Of those, of messages that the broker had confirmed.
     pub missing_confirmed: u64,
-    /// What came otherwise than it should.
+    /// Counts of faulty deliveries.
     pub counts: Counts,
 }
 

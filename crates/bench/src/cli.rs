@@ -10,7 +10,7 @@ use crate::workloads::Workload;
 #[derive(Debug, Parser)]
 #[command(name = "warren-bench", version, after_help = EXAMPLES, arg_required_else_help = true)]
 pub struct Cli {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -131,7 +131,7 @@ pub struct DeclareOptions {
     /// The brokers; the first one is used.
     #[command(flatten)]
     pub urls: Urls,
-    /// What to time; everything by default.
+    /// The phases to time; everything by default.
     #[arg(value_enum, value_name = "PHASE")]
     pub phases: Vec<Phase>,
     /// Queues, or bindings, per phase.
@@ -160,7 +160,7 @@ pub struct RulesOptions {
     /// The brokers; the first one is used.
     #[command(flatten)]
     pub urls: Urls,
-    /// What happens to each message.
+    /// The rule that each message meets.
     #[arg(value_enum)]
     pub rule: Rule,
     /// Measured time.
@@ -238,7 +238,7 @@ impl ExchangeType {
     }
 }
 
-/// What `declare` times.
+/// A phase that `declare` times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Phase {
     /// Queues, one at a time.

@@ -1,4 +1,4 @@
-//! What the benchmark asks of a connection: its login, whole names, and no close or cancel.
+//! The benchmark's demands on a connection: its login, whole names, and no close or cancel.
 
 use std::time::Duration;
 

@@ -34,7 +34,7 @@ pub struct Consumer {
     deliveries: u64,
 }
 
-/// What a consumer got.
+/// A consumer's results.
 #[derive(Debug)]
 pub struct Consumed {
     /// The messages.

@@ -89,7 +89,7 @@ pub fn run(options: &DeclareOptions) -> Result<Report> {
     Ok(report)
 }
 
-/// What has to be deleted at the end.
+/// The objects to delete at the end.
 struct Made {
     prefix: String,
     queues: Vec<String>,

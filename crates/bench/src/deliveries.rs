@@ -24,7 +24,7 @@ pub struct Delivery {
     pub head: [u8; STAMP_LEN],
 }
 
-/// What the next frame must be.
+/// The kind of frame that must come next.
 #[derive(Clone, Copy, Debug)]
 enum Awaits {
     Method,

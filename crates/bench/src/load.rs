@@ -24,17 +24,17 @@ use crate::topology;
 const LOOK: Duration = Duration::from_millis(5);
 /// No delivery for so long means that none comes any more.
 const IDLE: Duration = Duration::from_secs(5);
-/// What may be under way by default: deliveries, and bytes of their bodies.
+/// The default limits of the backlog: deliveries, and bytes of their bodies.
 const BACKLOG: u64 = 200_000;
 const BACKLOG_BYTES: u64 = 64 << 20;
-/// What is published by default if nothing is consumed: messages, and bytes of their bodies.
+/// The default amount to publish if nothing is consumed: messages, and bytes of their bodies.
 const UNCONSUMED: u64 = 5_000_000;
 const UNCONSUMED_BYTES: u64 = 1 << 30;
 
 /// Runs the load.
 ///
 /// # Errors
-/// If it cannot begin. What goes wrong later is in the report.
+/// If it cannot begin. Later errors are in the report.
 pub fn run(options: &LoadOptions) -> Result<Report> {
     let targets = &options.urls.url;
     let first = targets.first().context("no --url")?;

@@ -1,18 +1,21 @@
 //! `warren-bench`: Warren's benchmark. It loads a broker that speaks AMQP 0-9-1, measures it, and checks what comes back.
 //!
-//! Flow of a load: [`plan`] says which queues there are and where each message must arrive, [`topology`] declares that,
-//! [`load`] opens a connection and a thread per [`producer`] and [`consumer`], samples their [`meter`] over the measured time,
-//! lets them drain, and hands what was received to the [`checker`]. [`declare`] measures declarations,
-//! [`rules`] and [`calls`] count without checking each message, [`compare`] runs the
-//! named [`workloads`] (each a command line of this program) against two brokers in turn, [`report`] prints a line for people
-//! and a line of JSON.
+//! Flow of a load: [`plan`] says which queues there are and where each message must arrive,
+//! [`topology`] declares that, [`load`] opens a connection and a thread per [`producer`] and
+//! [`consumer`], samples their [`meter`] over the measured time, lets them drain, and hands what
+//! was received to the [`checker`]. [`declare`] measures declarations, [`rules`] and [`calls`]
+//! count without checking each message, [`compare`] runs the named [`workloads`] (each a command
+//! line of this program) against two brokers in turn, [`report`] prints a line for people and a
+//! line of JSON.
 //!
 //! Invariants:
 //! - Only loopback addresses are loaded ([`target`]).
 //! - Every wait has a deadline: a run ends by itself, whatever the broker does, and deletes what it declared.
-//! - Every message of a load carries its run, stream and number ([`body`]), so that each loss, duplicate and reordering is seen. A message
-//!   counts as lost only if the consumers went idle without it, never because time ran out.
-//! - What the broker has not been asked to hold is bounded: producers wait once `--backlog` messages are under way.
+//! - Every message of a load carries its run, stream and number ([`body`]), so that each loss,
+//!   duplicate and reordering is seen. A message counts as lost only if the consumers went idle
+//!   without it, never because time ran out.
+//! - The backlog is bounded, unless the broker is asked to store it: producers wait once
+//!   `--backlog` messages are under way.
 //!
 //! Cost: a producer patches 16 bytes in frames built beforehand ([`ring`]) and writes 64 KiB at a time; a consumer reads up to
 //! 256 KiB at a time and takes deliveries apart in place ([`deliveries`]); the checker is a bit a message. No message allocates.

@@ -1,4 +1,5 @@
-//! What the threads of a load share: the clock, the phase, and counters that each thread writes once per read or write.
+//! State shared by a load's threads: the clock, the phase, and counters that each thread writes
+//! once per read or write.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};

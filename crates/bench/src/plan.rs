@@ -1,4 +1,4 @@
-//! What a load declares, and where each of its messages must arrive.
+//! The topology that a load declares, and where each of its messages must arrive.
 //!
 //! A stream's message number n is published with route n modulo the number of routes, so the checker knows from a message's number which
 //! queue it belongs to, and at which place in that queue: [`Plan::place`]. Places are dense, so that a bitmap of them is small.

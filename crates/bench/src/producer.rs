@@ -52,7 +52,7 @@ pub struct Producer {
     sent: u64,
 }
 
-/// What a producer did.
+/// A producer's results.
 #[derive(Debug)]
 pub struct Produced {
     /// Messages written.

@@ -1,4 +1,4 @@
-//! What a load found, as a line for people and a line of JSON.
+//! A load's results, as a line for people and a line of JSON.
 
 use std::io::{self, Write as _};
 
@@ -18,7 +18,7 @@ pub fn say(line: &str) {
 /// The whole result.
 #[derive(Debug)]
 pub struct Report {
-    /// What was asked for.
+    /// The load's options.
     pub options: LoadOptions,
     /// Routes that messages took in turn.
     pub routes: usize,
@@ -26,11 +26,11 @@ pub struct Report {
     pub from: Sample,
     /// Where it ends.
     pub to: Sample,
-    /// What was counted over the whole run.
+    /// The counts over the whole run.
     pub outcome: Outcome,
 }
 
-/// What was counted.
+/// The counts of a run.
 #[derive(Debug)]
 pub struct Outcome {
     /// Messages written.
@@ -39,7 +39,7 @@ pub struct Outcome {
     pub confirmed: u64,
     /// Messages refused by a nack.
     pub refused: u64,
-    /// What the checker says; none if nothing was consumed.
+    /// The checker's verdict; none if nothing was consumed.
     pub verdict: Option<Verdict>,
     /// Whether what is missing is lost.
     pub conclusive: bool,
@@ -47,7 +47,7 @@ pub struct Outcome {
     pub latency: Histogram,
     /// From write to confirm.
     pub confirm_latency: Histogram,
-    /// What went wrong.
+    /// The errors that occurred.
     pub errors: Vec<String>,
 }
 

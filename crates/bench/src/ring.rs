@@ -33,7 +33,7 @@ pub struct Ring {
     per_block: usize,
 }
 
-/// What all messages of a ring have in common.
+/// The shape that all messages of a ring share.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     /// Body size in bytes, at least that of a stamp.

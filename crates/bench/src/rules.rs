@@ -1,4 +1,5 @@
-//! Messages of 1 KiB through a queue that has rules, to their end in it or in its dead-letter queue.
+//! Messages of 1 KiB through a queue that has rules, to their end in it or in its dead-letter
+//! queue.
 //!
 //! One connection publishes and consumes. A message counts against the window until it is both
 //! confirmed and at its end, so the rate is that of the whole way.
@@ -24,7 +25,7 @@ const PRIORITIES: u8 = 5;
 /// The tag of the consumer that rejects.
 const REJECTING: &str = "rejecting";
 
-/// What happens to each message.
+/// The rule that each message meets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Rule {
     /// It is consumed from a quorum queue without rules

@@ -57,7 +57,7 @@ pub fn declare(connection: &mut Connection, plan: &Plan, options: &LoadOptions) 
     )
 }
 
-/// Deletes queues, with their bindings, and the exchange. What is not there is no error.
+/// Deletes queues, with their bindings, and the exchange. A missing one is no error.
 ///
 /// # Errors
 /// If no broker can be reached, or it refuses or takes too long.

@@ -68,7 +68,7 @@ pub enum Workload {
     Calls100,
 }
 
-/// What each workload runs, for `--help`.
+/// Each workload's command line, for `--help`.
 pub const HELP: &str = "\
 Workloads are commands of this program; loads count deliveries a second, declarations their answers a second:
   transient-16                load --transient --prefetch 0
@@ -93,14 +93,14 @@ Workloads are commands of this program; loads count deliveries a second, declara
 
 Example: warren-bench compare --base 127.0.0.1:5672 --other 127.0.0.1:5673 transient-16 confirmed-1k declare-bindings";
 
-/// What one run of a workload gave.
+/// The results of one run of a workload.
 #[derive(Debug)]
 pub struct Measured {
     /// Deliveries, or declarations, a second.
     pub per_second: f64,
     /// Deliveries of confirmed messages that are lost.
     pub lost_confirmed: u64,
-    /// What went wrong.
+    /// The errors that occurred.
     pub errors: Vec<String>,
 }
 
@@ -196,7 +196,7 @@ impl Workload {
     }
 }
 
-/// What a comparison sets for all its workloads.
+/// The options that a comparison sets for all its workloads.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
     /// Measured seconds.

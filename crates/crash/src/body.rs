@@ -11,7 +11,7 @@ const CHECKSUM: usize = 8;
 /// The smallest body.
 pub const SMALLEST: usize = HEAD + CHECKSUM;
 
-/// Who sent a message, and which one it is.
+/// A message's sender and number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
     /// The run of the test: a number that two runs do not share.

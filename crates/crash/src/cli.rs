@@ -37,7 +37,7 @@ pub struct Cli {
     /// Messages a second, over all publishers.
     #[arg(long, default_value_t = 3000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub rate: u32,
-    /// What takes longer than this many seconds is a hang.
+    /// A wait of more than this many seconds is a hang.
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     pub hang_limit: Duration,
     /// Write the report as JSON, too.
@@ -69,11 +69,11 @@ The nodes run in network namespaces of a process tree of its own: nothing is lef
 to make them, the nodes run on loopback and there are no partitions; the report says so.
 Exit codes: 0 nothing is wrong, 1 there are violations (with --expect-failure the other way round), 2 the test could not be run.";
 
-/// What `--kinds` holds.
+/// The kinds of fault that `--kinds` lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kinds(pub Vec<FaultKind>);
 
-/// What `--expect-failure` asks for.
+/// The failure that `--expect-failure` asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expected {
     /// A violation.

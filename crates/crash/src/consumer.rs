@@ -1,7 +1,7 @@
 //! A consumer: all queues on one channel, with a prefetch; most deliveries are acknowledged at once, some are held for a while, a few are
 //! returned to their queue.
 //!
-//! What is held for a while is what a failover must neither lose nor hand out again.
+//! A failover must neither lose the held deliveries nor hand them out again.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

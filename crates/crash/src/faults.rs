@@ -20,7 +20,7 @@ const CLIENTS_TOO_PERCENT: u32 = 30;
 /// A fault to come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Planned {
-    /// What.
+    /// The kind of fault.
     pub kind: FaultKind,
     /// To which node, from 0.
     pub node: usize,

@@ -1,4 +1,4 @@
-//! What happened in a round, as its clients and the fault injector saw it: the checker's whole input.
+//! The history of a round, as its clients and the fault injector saw it: the checker's whole input.
 //!
 //! Every client writes its own log and no one reads it before the client has ended, so recording takes no lock. Times are microseconds
 //! on one clock, since the run began.
@@ -17,7 +17,8 @@ pub struct History {
     pub consumers: Vec<ConsumerLog>,
     /// The faults, by when they began.
     pub faults: Vec<FaultLog>,
-    /// What the test saw beside its clients: a node that ended by itself, one that did not come back.
+    /// Incidents that the test saw beside its clients: a node that ended by itself, one that did
+    /// not come back.
     pub incidents: Vec<Incident>,
     /// When the round began.
     pub begin: Micros,
@@ -32,7 +33,7 @@ pub struct PublisherLog {
     pub node: usize,
     /// Its connections in turn.
     pub links: Vec<Link>,
-    /// What it published, by sequence number.
+    /// Its messages, by sequence number.
     pub messages: Vec<Published>,
 }
 
@@ -43,7 +44,7 @@ pub struct ConsumerLog {
     pub node: usize,
     /// Its connections in turn.
     pub links: Vec<Link>,
-    /// What it got, in the order in which it came.
+    /// Its deliveries, in the order in which they came.
     pub deliveries: Vec<Delivery>,
     /// Deliveries that carry nothing that this round has published.
     pub strangers: Vec<Stranger>,
@@ -87,11 +88,11 @@ pub struct Published {
     pub link: u32,
     /// When.
     pub sent: Micros,
-    /// What the broker said.
+    /// The broker's answer.
     pub outcome: Outcome,
 }
 
-/// What the broker said about a publish.
+/// The broker's answer to a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// Nothing: it may have been applied or not.
@@ -119,11 +120,11 @@ pub struct Delivery {
     pub at: Micros,
     /// The broker's redelivered flag.
     pub redelivered: bool,
-    /// What the consumer did with it.
+    /// The consumer's handling of it.
     pub fate: Fate,
 }
 
-/// What a consumer did with a delivery.
+/// A consumer's handling of a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     /// Nothing yet.
@@ -141,11 +142,11 @@ pub struct Stranger {
     pub at: Micros,
     /// The queue that it was consumed from.
     pub queue: u16,
-    /// What is wrong with it.
+    /// Its defect.
     pub what: StrangerKind,
 }
 
-/// What is wrong with a delivery.
+/// The defect of a delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StrangerKind {
     /// The content is not what its checksum was made of.
@@ -162,7 +163,7 @@ pub enum StrangerKind {
 /// A fault.
 #[derive(Debug, Clone)]
 pub struct FaultLog {
-    /// What was done.
+    /// The kind of fault.
     pub kind: FaultKind,
     /// To which node, from 0.
     pub node: usize,

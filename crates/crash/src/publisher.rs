@@ -17,7 +17,7 @@ use crate::wire::{Gone, Wire};
 
 /// Publishes without an answer.
 const WINDOW: usize = 256;
-/// What may wait to be written before nothing more is published.
+/// The bytes that may wait to be written before publishing pauses.
 const UNWRITTEN: usize = 1 << 20;
 /// How long to wait for something to come.
 const TURN: Duration = Duration::from_millis(2);
@@ -33,7 +33,8 @@ pub struct Publisher<'a> {
     log: PublisherLog,
 }
 
-/// What a connection's channel knows of its publishes: they are numbered from 1, and follow each other in the log.
+/// The publishes of a connection's channel: they are numbered from 1, and follow each other in the
+/// log.
 struct Channel {
     /// The first one's place in the log.
     first: usize,
@@ -127,7 +128,7 @@ impl<'a> Publisher<'a> {
                     self.publish(&mut wire, channel);
                     due += 1.0;
                 }
-                // What could not be published in time is not caught up with: a burst would hide how long a stall was.
+                // Missed publishes are not made up for: a burst would hide how long a stall was.
                 due = due.max(allowed - 1.0);
             }
         }

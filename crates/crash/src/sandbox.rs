@@ -26,7 +26,7 @@ const OWN: [&str; 6] = [
 ];
 const AS_USER: [&str; 2] = ["--user", "--map-root-user"];
 
-/// What came of the attempt to run inside.
+/// The outcome of the attempt to run inside.
 pub enum Outcome {
     /// It ran there, and ended with this code.
     Ran(u8),

@@ -1,11 +1,11 @@
-//! What the clients of a round and the conductor tell each other while it runs.
+//! The signals that the clients of a round and the conductor exchange while it runs.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::history::Micros;
 
-/// What clients do.
+/// The phase that clients are in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Phase {
@@ -27,7 +27,7 @@ pub struct Shared {
     pub round: u16,
     /// The queues' names.
     pub queues: Vec<String>,
-    /// What each publisher may publish a second.
+    /// The messages that each publisher may publish a second.
     pub rate: f64,
     /// How many confirmed messages may wait for their acknowledgement before publishers pause.
     pub backlog: u64,
@@ -88,7 +88,7 @@ impl Shared {
         micros(self.epoch.elapsed())
     }
 
-    /// What clients shall do now.
+    /// The phase that clients shall be in now.
     pub fn phase(&self) -> Phase {
         match self.phase.load(Ordering::Relaxed) {
             0 => Phase::Load,

@@ -1,8 +1,9 @@
 //! A client's connection with one channel: never blocks longer than it is told to, and takes in whole messages.
 //!
-//! Flow: the owner puts methods and contents into the output ([`Wire::send`], [`Wire::publish`]), calls [`Wire::pump`], which writes what
-//! the socket takes and reads what has come, and takes events out with [`Wire::event`] until there are none. What had come before the
-//! connection ended is handed out before its end is.
+//! Flow: the owner puts methods and contents into the output ([`Wire::send`], [`Wire::publish`]),
+//! calls [`Wire::pump`], which writes what the socket takes and reads what has come, and takes
+//! events out with [`Wire::event`] until there are none. Events that came before the connection
+//! ended are handed out before its end is.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -19,7 +20,7 @@ use warren_protocol::{Method, QueueDeclare, Table, TableBuilder};
 
 /// How long connecting may take, and each answer to a request.
 const ANSWER: Duration = Duration::from_secs(5);
-/// What one turn reads at most, so that a flood does not keep its client from writing.
+/// The bytes that one turn reads at most, so that a flood does not keep its client from writing.
 const TURN: usize = 1 << 20;
 
 /// Why a connection is over.

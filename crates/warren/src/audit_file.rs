@@ -44,7 +44,8 @@ fn append_to(path: &Path) -> Result<File> {
 }
 
 impl Open {
-    /// Whoever moved the file wants later lines in a new one. What cannot be opened anew stays where it is.
+    /// Reopens a file that was moved, so that later lines go to a new one. If that fails, they go
+    /// on to the old one.
     fn follow(&mut self, path: &Path) {
         if self.looked.elapsed() < LOOK {
             return;

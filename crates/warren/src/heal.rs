@@ -12,7 +12,7 @@ use std::path::Path;
 
 /// Where such data goes, within the data folder.
 const FOLDER: &str = "damaged";
-/// What that is called until all of it is there.
+/// That folder's name until all of the data is there.
 const PART: &str = "damaged.part";
 
 /// Whether data was set aside in this data folder, and is still there.

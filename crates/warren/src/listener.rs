@@ -30,7 +30,7 @@ pub fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
         .with_context(|| format!("cannot listen on {address}: is another process using that port?"))
 }
 
-/// What clients connect to.
+/// The kind of listener that clients connect to.
 #[derive(Clone)]
 pub enum Kind {
     /// AMQP.

@@ -1,9 +1,10 @@
-//! What may be asked of a node without a login, on its own machine: a socket in the data folder, which only the node's
-//! user and root can use.
+//! Requests to a node without a login, on its own machine: a socket in the data folder, which only
+//! the node's user and root can use.
 //!
-//! Flow: [`open`] makes it when the storage is open, so that no two processes share it; [`Door::serve`] takes one
-//! [`Request`] a connection and gives one [`Answer`], both JSON, until the node stops. [`connect`] and [`ask`] are the
-//! other end, in another process. Where no socket can be made, the node runs without one and says so.
+//! Flow: [`open`] makes it when the storage is open, so that no two processes share it;
+//! [`Door::serve`] takes one [`Request`] a connection and gives one [`Answer`], both JSON, until
+//! the node stops. [`connect`] and [`ask`] are the other end, in another process. Where no socket
+//! can be made, the node runs without one and says so.
 
 use anyhow::{Context as _, bail};
 use rustix::process::geteuid;
@@ -28,7 +29,7 @@ const ANSWER: Duration = Duration::from_secs(30);
 /// How long no connection is taken after one could not be.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What can be asked.
+/// A request to the node.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
@@ -36,7 +37,7 @@ pub(crate) enum Request {
     RecoverAdministrator { name: String, password: String },
 }
 
-/// What came of it.
+/// The node's answer.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Answer {
@@ -57,8 +58,8 @@ impl Drop for Door {
     }
 }
 
-/// Where the socket of a data folder is. Its path may have 107 bytes at most, and that of a data folder may be longer:
-/// the folder is named by its open file, as long as that is kept.
+/// Where the socket of a data folder is. Its path may have 107 bytes at most, and that of a data
+/// folder may be longer: the folder is named by its open file, as long as that is kept.
 fn short(data: &File) -> PathBuf {
     let folder = Path::new("/proc/self/fd").join(data.as_raw_fd().to_string());
     folder.join(NAME)
@@ -104,7 +105,7 @@ async fn serve_one(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::Result<(
     if !may_ask(uid, geteuid().as_raw()) {
         bail!("user {uid} of the system may ask nothing");
     }
-    // Whoever asks may have to think of a password first.
+    // The caller may have to think of a password first.
     let mut text = Vec::new();
     let mut request = (&mut stream).take(REQUEST_BYTES_MAX);
     request.read_to_end(&mut text).await?;
@@ -160,7 +161,7 @@ pub(crate) fn connect(data: &Path) -> anyhow::Result<Connection> {
     }
 }
 
-/// What has been done, or why not.
+/// Returns a report of what the node has done, or why it has not.
 pub(crate) fn ask(mut node: Connection, request: &Request) -> anyhow::Result<String> {
     node.set_read_timeout(Some(ANSWER))?;
     node.write_all(&serde_json::to_vec(request)?)?;
@@ -186,7 +187,7 @@ mod tests {
         std::fs::create_dir(&data).unwrap();
         let nobody = connect(&data).unwrap_err().to_string();
         assert!(nobody.contains("no node runs"), "{nobody}");
-        // What a killed process has left.
+        // The socket that a killed process has left.
         std::mem::forget(open(&data).unwrap());
         let door = open(&data).unwrap();
         connect(&data).unwrap();

@@ -1,4 +1,4 @@
-//! What is logged, and where: lines for operators on standard error, and the audit log in a file of its own.
+//! Logging: lines for operators on standard error, and the audit log in a file of its own.
 
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_sdk::trace::SdkTracerProvider;
@@ -17,7 +17,8 @@ use crate::audit_file::AuditFile;
 use crate::config::{File, Format, Level};
 use crate::traces::Traces;
 
-/// Libraries that speak of their own affairs; `RUST_LOG` shows them. What openraft's front says is an error to its caller, too, and to nobody else when a group is stopped.
+/// Libraries that speak of their own affairs; `RUST_LOG` shows them. Errors that openraft's front
+/// logs reach its caller, too, and concern nobody else when a group is stopped.
 const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off,quinn=warn,quinn_proto=warn,rustls=warn,h2=warn,hyper=warn";
 
 /// Starts logging as the configuration says; `RUST_LOG` stands above it.
@@ -42,7 +43,8 @@ pub(crate) fn start(file: &File, traces: Option<&Traces>) -> std::io::Result<()>
     Ok(())
 }
 
-/// All that listens to what is logged. What nobody wants to see must cost nothing: the libraries below make spans for everything they do.
+/// The subscriber of all logging. Disabled spans and events must cost nothing: the libraries below
+/// make spans for everything they do.
 fn subscriber(
     filter: EnvFilter,
     format: Format,

@@ -64,14 +64,14 @@ struct Arguments {
     command: Option<Command>,
 }
 
-/// What is done with a node that runs on this machine.
+/// Commands for a node that runs on this machine.
 #[derive(Subcommand)]
 enum Command {
     /// Make a user an administrator with a new password, when nobody can log in any more.
     ///
-    /// Run it on the machine of a node that runs, as the node's user or root, with the node's --config. The password
-    /// is asked for, or is the first line of standard input. A user that is not there yet is made; others stay as they
-    /// are.
+    /// Run it on the machine of a node that runs, as the node's user or root, with the
+    /// node's --config. The password is asked for, or is the first line of standard input. A user
+    /// that is not there yet is made; others stay as they are.
     #[command(
         after_help = "Example: sudo warren recover-admin alice --config /etc/warren/warren.toml"
     )]
@@ -88,7 +88,8 @@ enum Command {
 const LOOK_AT_STORAGE: Duration = Duration::from_millis(250);
 /// How soon a node whose storage has failed starts again, if there is room.
 const PAUSE_BEFORE_START: Duration = Duration::from_secs(1);
-/// What must be free for that, whatever the configuration says: what the storage takes to open.
+/// The disk space that must be free for that, whatever the configuration says: enough for the
+/// storage to open.
 const ROOM_TO_START: u64 = 32 << 20;
 /// How long such a node may take to stop.
 const LAST_WORDS: Duration = Duration::from_secs(3);
@@ -329,7 +330,8 @@ async fn run(
             Ok(())
         }
         End::Failed => {
-            // What it can still do in order it may do; its storage cannot be trusted to answer.
+            // The node may shut down in order as far as it still can; its storage cannot be trusted
+            // to answer.
             let _ = tokio::time::timeout(LAST_WORDS, node.shutdown()).await;
             Err(start_again())
         }
@@ -359,9 +361,9 @@ enum End {
     Stopped,
     /// Its storage takes no more writes, and there is room for it again.
     Failed,
-    /// What it stored is damaged, and the others can do without it.
+    /// Its stored data is damaged, and the others can do without it.
     Damaged(StorageError),
-    /// What it stored is older than it was.
+    /// Its stored data is older than it was.
     Older(Remedy),
 }
 
@@ -471,7 +473,7 @@ fn link_certificates(file: &File, config: Option<&Path>) -> Vec<Certificate> {
     };
     let path = beside(config).join(&section.certificate);
     let chain = CertificateDer::pem_file_iter(&path);
-    // What is wrong with it has been found when it was loaded.
+    // Any error in it was found when it was loaded.
     let chain: Vec<_> = chain.into_iter().flatten().flatten().collect();
     tls::describe(&chain, &path)
 }
@@ -489,7 +491,7 @@ fn client_tls(
     Ok(Some(Arc::new(tls)))
 }
 
-/// What paths in the configuration are relative to.
+/// The folder that paths in the configuration are relative to.
 fn beside(config: Option<&Path>) -> PathBuf {
     config
         .and_then(Path::parent)
@@ -509,7 +511,7 @@ fn tls_listeners(file: &File) -> Vec<(String, String)> {
         .collect()
 }
 
-/// What this process reads and writes, to show to people.
+/// The files that this process reads and writes, to show to people.
 fn files(file: &File, config: Option<&Path>) -> Files {
     let shown = |path: &Path| {
         let whole = std::path::absolute(path);

@@ -38,7 +38,7 @@ fn limits(own: &str, groups: &Path) -> impl Iterator<Item = u64> {
         .take_while(|group| group.starts_with(groups))
         .map(|group| group.join("memory.max"))
         .collect();
-    // Those that say `max`, or nothing, bound nothing.
+    // Files that say `max`, or nothing, bound nothing.
     all.into_iter()
         .filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
 }

@@ -1,8 +1,9 @@
-//! What others on the machine may not read: the data folder, since messages and password hashes are in it.
+//! Closes the data folder to others on the machine, since messages and password hashes are in it.
 //!
-//! Nothing that this process makes is for everybody, whatever umask it was started with. Earlier releases left that to
-//! whoever started them, so what is stored already is closed at each start. A folder that a group alone may enter
-//! beside its owner was opened to that group by somebody, for backups perhaps: the group keeps what it may do.
+//! Nothing that this process makes is for everybody, whatever umask it was started with. Earlier
+//! releases left that to whoever started them, so what is stored already is closed at each start. A
+//! folder that a group alone may enter beside its owner was opened to that group by somebody, for
+//! backups perhaps: the group keeps what it may do.
 
 use rustix::fs::Mode;
 use rustix::process::{geteuid, umask};
@@ -16,7 +17,8 @@ const OTHERS: u32 = 0o007;
 /// Of folders like `/tmp`, which are everybody's.
 const STICKY: u32 = 0o1000;
 
-/// Closes a data folder and what is stored in it, if it is there, and from here on all that this process makes.
+/// Closes a data folder and what is stored in it, if it is there, and from here on all that this
+/// process makes.
 pub(crate) fn keep(data: &Path) {
     let found = fs::metadata(data);
     let closed = closed(found.as_ref().map_or(0, Metadata::mode));
@@ -67,11 +69,11 @@ impl Closing {
         }
     }
 
-    /// What is stored in a data folder, and the folder itself.
+    /// Closes the stored files in a data folder, and the folder itself.
     fn data(&mut self, data: &Path) -> Result<()> {
         for entry in fs::read_dir(data)? {
             let entry = entry?;
-            // What else lies beside them is none of ours.
+            // Other files beside them are none of ours.
             if entry.file_name().to_str().is_some_and(is_stored) {
                 self.all(&entry.path())?;
             }

@@ -5,8 +5,9 @@ use anyhow::Context as _;
 use std::io::IsTerminal as _;
 use std::path::Path;
 
-/// Makes a user an administrator through the node that runs with its data in this folder. The password is asked for,
-/// or is the first line of standard input: what stands on a command line, others can read. Returns what has been done.
+/// Makes a user an administrator through the node that runs with its data in this folder. The
+/// password is asked for, or is the first line of standard input: what stands on a command line,
+/// others can read. Returns what has been done.
 pub(crate) fn administrator(name: &str, data: &Path) -> anyhow::Result<String> {
     // Before anybody has to think of a password.
     let node = local::connect(data)?;

@@ -9,7 +9,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name};
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::AttributeTypeAndValue;
 
-/// What is told of a certificate.
+/// The names that are reported of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Names {
     /// The subject's distinguished name.
@@ -120,7 +120,7 @@ fn written(name: &X509Name<'_>, spelling: Spelling) -> String {
     parts.join(",")
 }
 
-/// What any of ASN.1's strings says. None if it is something else.
+/// The text of any of ASN.1's string types. None if it is something else.
 fn text(value: &AttributeTypeAndValue<'_>) -> Option<String> {
     let value = value.attr_value();
     let data = value.data;
@@ -145,7 +145,7 @@ fn text(value: &AttributeTypeAndValue<'_>) -> Option<String> {
     }
 }
 
-/// What a reader would take for something else gets a backslash; what is no printable ASCII is
+/// A character that a reader would misread gets a backslash; one that is not printable ASCII is
 /// written as bytes, and so is `~`, since RabbitMQ does it.
 fn escaped(text: &str, spelling: Spelling) -> String {
     let last = text.chars().count().saturating_sub(1);

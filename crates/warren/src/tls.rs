@@ -39,7 +39,7 @@ pub enum ClientTlsError {
         key: &'static str,
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         problem: String,
     },
     /// The files do not go together.
@@ -50,7 +50,7 @@ pub enum ClientTlsError {
     Authority {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         problem: String,
     },
 }
@@ -59,7 +59,7 @@ pub enum ClientTlsError {
 #[derive(Debug)]
 pub struct ClientTls {
     section: ClientTlsSection,
-    /// What the section's paths are relative to.
+    /// The folder that the section's paths are relative to.
     beside: PathBuf,
     current: RwLock<Loaded>,
     links: Vec<Certificate>,
@@ -106,8 +106,8 @@ impl ClientTls {
             })?
     }
 
-    /// What the handshake has told. Of the users that a certificate may stand for it is the first
-    /// that there is.
+    /// The peer as the handshake shows it. Of the users that a certificate may stand for it is the
+    /// first that there is.
     pub fn peer(&self, stream: &TlsStream<TcpStream>, is_user: impl Fn(&str) -> bool) -> TlsPeer {
         let (_, connection) = stream.get_ref();
         let version = connection.protocol_version();

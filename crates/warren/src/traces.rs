@@ -43,7 +43,8 @@ pub(crate) fn is_usable(endpoint: &str) -> bool {
 pub(crate) struct Traces(SdkTracerProvider);
 
 impl Traces {
-    /// What sends spans where the configuration says; none if it says nothing. The path of the CA is relative to `beside`.
+    /// The exporter that sends spans where the configuration says; none if it says nothing. The
+    /// path of the CA is relative to `beside`.
     pub(crate) fn of(file: &File, beside: &Path) -> Result<Option<Self>, HttpError> {
         let Some(endpoint) = &file.tracing.otlp_endpoint else {
             return Ok(None);

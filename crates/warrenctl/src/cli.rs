@@ -40,13 +40,13 @@ pub struct Arguments {
     /// Give a node so long to take the connection and to begin its answer [default: 2, and 15 for changes, 130 for definitions].
     #[arg(long, global = true, value_name = "SECONDS", value_parser = seconds)]
     pub deadline: Option<Duration>,
-    /// What rabbitmqctl's commands take besides.
+    /// The extra options of rabbitmqctl's commands.
     #[arg(skip)]
     pub alike: alias::Options,
     /// Whether the command line has a password to log in with, and not whose: it may be meant for another user.
     #[arg(skip)]
     pub lone_password: bool,
-    /// What to look at.
+    /// The noun to act on.
     #[command(subcommand)]
     pub noun: Noun,
 }
@@ -87,7 +87,7 @@ pub fn command() -> clap::Command {
 }
 
 impl Arguments {
-    /// What the command line says.
+    /// The arguments on the command line.
     pub fn of(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
         let mut arguments = Self::from_arg_matches(matches)?;
         arguments.alike = alias::of(matches)?;
@@ -134,7 +134,7 @@ pub enum Format {
     Tabs,
 }
 
-/// What can be looked at; each noun's verbs are in its own module.
+/// The nouns to act on; each noun's verbs are in its own module.
 #[derive(Debug, Subcommand)]
 pub enum Noun {
     /// The nodes and the metadata group's leader.
@@ -161,7 +161,7 @@ pub enum Noun {
     /// Users, their passwords and tags.
     #[command(subcommand)]
     User(user::Verb),
-    /// What users may do in virtual hosts.
+    /// Users' permissions in virtual hosts.
     #[command(subcommand)]
     Permission(permission::Verb),
     /// Which routing keys users may use with topic exchanges.

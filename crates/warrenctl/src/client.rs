@@ -19,7 +19,7 @@ use crate::profile::Target;
 
 /// How long a node has to take a connection, and to begin to answer what is only read.
 pub const DEADLINE: Duration = Duration::from_secs(2);
-/// What a node has besides that itself waits so long for the others before it answers without them.
+/// Extra time for a node that itself waits so long for the others before it answers without them.
 const GRACE: Duration = Duration::from_millis(300);
 /// The shortest time that a node is given.
 const MOMENT: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ pub struct Client {
 /// How long a node may take.
 #[derive(Debug, Clone, Copy)]
 struct Deadlines {
-    /// What the command line says.
+    /// The deadline that the command line gives.
     said: Option<Duration>,
     /// Besides, for what it reads from the others.
     grace: Duration,
@@ -63,7 +63,7 @@ impl Deadlines {
     }
 }
 
-/// What can be done with a path.
+/// An HTTP method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
     /// Read.
@@ -89,7 +89,7 @@ impl Method {
 
 /// One request.
 pub struct Request<'a> {
-    /// What is done.
+    /// The HTTP method.
     pub method: Method,
     /// Encoded already.
     pub path: &'a str,
@@ -133,9 +133,9 @@ const WITHOUT_EFFECT: &str = "warren-without-effect";
 
 /// How a refusal begins when what is asked for is not there.
 const NOT_FOUND: &str = "Object Not Found: ";
-/// What makes an administrator where none can log in.
+/// The command that makes an administrator where none can log in.
 const RECOVERY: &str = "warren recover-admin";
-/// What to do when user and password do not fit.
+/// The hint for when user and password do not fit.
 const LOGIN_HINT: &str = "set --user and --password, or WARREN_USER and WARREN_PASSWORD";
 
 impl Client {
@@ -306,7 +306,7 @@ impl Client {
 
     fn refused(&self, status: u16, address: &str, reason: Option<String>) -> Failure {
         let reason = reason.unwrap_or_default();
-        // What is a parameter there is an option here.
+        // The API's parameter is an option here.
         let reason = reason.replace("(force=true)", "(--force)");
         let because = match reason.as_str() {
             "" => String::new(),
@@ -408,7 +408,7 @@ fn base_url(address: &str) -> Result<String, Failure> {
     }
 }
 
-/// What is said if the node speaks TLS and the address does not, or the other way round.
+/// The message for when the node speaks TLS and the address does not, or the other way round.
 fn other_scheme(url: &str, error: &ureq::Error) -> Option<String> {
     use ureq::Error::{Io, Protocol};
     if let (Io(error), Some(rest)) = (error, url.strip_prefix("https://")) {
@@ -441,7 +441,7 @@ fn authorization(user: &str, password: &str) -> String {
     format!("Basic {secret}")
 }
 
-/// Whom to trust over HTTPS: the CA that the command line names, and nobody else.
+/// Trust over HTTPS: the CA that the command line names, and nobody else.
 fn tls(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Failure> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);

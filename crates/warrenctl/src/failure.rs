@@ -1,4 +1,4 @@
-//! What can go wrong, and the exit code of `sysexits.h` that a script sees for it.
+//! Failures, and the exit code of `sysexits.h` that a script sees for each.
 
 /// The exit code for a command line that cannot be understood.
 pub const EX_USAGE: u8 = 64;
@@ -21,9 +21,9 @@ pub enum Failure {
     /// User and password do not fit.
     #[error("{refused}; {hint}")]
     Login {
-        /// Who refuses whom.
+        /// The refusal, which names the node and the user.
         refused: String,
-        /// What to do about it.
+        /// The remedy.
         hint: &'static str,
     },
     /// The user may not do this.

@@ -319,7 +319,8 @@ fn csv(columns: &[&str], rows: &[Value], quiet: bool) -> String {
     out
 }
 
-/// A line a row and a tab between cells. What would break a line is escaped, and what is not there is empty.
+/// A line a row and a tab between cells. Characters that would break a line are escaped, and a
+/// missing value is empty.
 fn tabs(columns: &[&str], rows: &[Value], headings: bool) -> String {
     let mut out = String::new();
     if headings {

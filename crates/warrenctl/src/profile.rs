@@ -1,8 +1,9 @@
 //! Connection profiles: who is asked, and as whom, under a name in a file.
 //!
-//! The file is TOML with a table a profile, each of `url`, `user`, `password` or `password_file`, and `ca`. What the command line or the environment says goes
-//! before the profile, and the profile before the defaults. Without `--profile` the one that is called `default` is taken, if there is one.
-//! A file that holds a password and that others can read is refused: `chmod 600` it.
+//! The file is TOML with a table a profile, each of `url`, `user`, `password` or `password_file`,
+//! and `ca`. The command line and the environment go before the profile, and the profile before the
+//! defaults. Without `--profile` the one that is called `default` is taken, if there is one. A file
+//! that holds a password and that others can read is refused: `chmod 600` it.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,7 +19,7 @@ const DEFAULT: &str = "default";
 const URL: &str = "http://127.0.0.1:15672";
 const GUEST: &str = "guest";
 
-/// What a profile may say.
+/// The settings of a profile.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Profile {
@@ -31,7 +32,7 @@ struct Profile {
     ca: Option<PathBuf>,
 }
 
-/// Whom to ask, with nothing left open.
+/// The node to ask and the login, with nothing left open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     /// HTTP address of a node.

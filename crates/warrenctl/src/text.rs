@@ -6,12 +6,12 @@ use std::path::Path;
 
 use encoding_rs::{Encoding, UTF_8};
 
-/// What a file says.
+/// The text of a file.
 pub fn of_file(path: &Path) -> io::Result<String> {
     decoded(&std::fs::read(path)?)
 }
 
-/// What comes through a pipe.
+/// The text that comes through a pipe.
 pub fn of_standard_input() -> io::Result<String> {
     let mut bytes = Vec::new();
     io::stdin().read_to_end(&mut bytes)?;

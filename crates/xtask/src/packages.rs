@@ -15,7 +15,7 @@ use crate::run::{self, EX_UNAVAILABLE, Stop};
 /// Something that a task needs from the machine.
 #[derive(Debug)]
 pub struct Need {
-    /// What it is for, for the message.
+    /// Its purpose, for the message.
     pub what: &'static str,
     /// The Debian package that brings it.
     pub package: String,
@@ -88,8 +88,9 @@ pub fn ensure(needs: &[Need]) -> Result<()> {
     done.map_err(|error| Stop::error(EX_UNAVAILABLE, format!("{error}; as root: {line}")))
 }
 
-/// Unpacks what these packages hold, each into a folder of its name within `into`, and installs nothing: no service starts, and what they depend on is
-/// not asked for. What is unpacked already stays.
+/// Unpacks what these packages hold, each into a folder of its name within `into`, and installs
+/// nothing: no service starts, and what they depend on is not asked for. A package that is unpacked
+/// already stays.
 pub fn unpack(packages: &[&str], into: &Path) -> Result<()> {
     for package in packages {
         let folder = into.join(package);

@@ -29,7 +29,8 @@ const SIMULATOR: [&str; 4] = [
     "warren-simulations/planted-bugs",
 ];
 
-/// Bugs can be planted in all that tests are compiled from, which none is unless a test asks for it.
+/// Bugs can be planted in all that tests are compiled from, which none is unless a test asks for
+/// it.
 const PLANTED: &str = "warren/planted-bugs,warren-simulations/planted-bugs";
 
 /// Cargo's arguments that choose what tests are compiled from: all but the pure crates, which have
@@ -108,16 +109,17 @@ impl Repository {
         run::visibly(self.cargo(&["build"]).args(SHIPPED))
     }
 
-    /// Builds one of the release binaries of another checkout, with what is compiled here already. It takes the place of this one's until [`Self::build`] is called again.
+    /// Builds one of the release binaries of another checkout, with what is compiled here already.
+    /// It takes the place of this one's until [`Self::build`] is called again.
     pub fn build_at(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
         let mut cargo = self.cargo(&["build"]);
         cargo
             .args(SHIPPED)
             .args(["--bin", program])
             .current_dir(checkout);
-        // It has to work, not to be fast. Each of its packages needs another level than ours, or cargo
-        // takes the one for the other. They are named because a setting for "*" reaches build scripts
-        // and macros, too, so that most dependencies would be compiled anew.
+        // It has to work, not to be fast. Each of its packages needs another level than ours, or
+        // cargo takes the one for the other. They are named because a setting for "*" reaches build
+        // scripts and macros, too, so that most dependencies would be compiled anew.
         for package in packages_of(checkout)? {
             let level = u8::from(package != "warren-management");
             cargo.args([

@@ -58,7 +58,7 @@ pub fn visibly(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// What a command that is expected to be quick prints, or `None` if it cannot be run or fails.
+/// The output of a command that is expected to be quick, or `None` if it cannot be run or fails.
 pub fn quietly(program: &str, arguments: &[&str]) -> Option<String> {
     let output = Command::new(program).args(arguments).output().ok()?;
     output

@@ -9,7 +9,7 @@ use crate::{run, toolchain};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: cargo xtask simulate run --seeds 30")]
 pub struct Arguments {
-    /// What to do and with what: see `cargo xtask simulate help`.
+    /// The simulator's command and its arguments: see `cargo xtask simulate help`.
     #[arg(
         trailing_var_arg = true,
         allow_hyphen_values = true,

@@ -1,4 +1,5 @@
-//! What RocksDB's build needs: a C++ compiler, libclang for its bindings, and the compiler's own headers.
+//! The tools that RocksDB's build needs: a C++ compiler, libclang for its bindings, and the
+//! compiler's own headers.
 //!
 //! RocksDB takes some twelve minutes to compile on two cores. With ccache it is compiled once a machine and not once a target folder;
 //! `.cargo/config.toml` makes every build use it where it is there, this module sees to it that it is.

@@ -1,4 +1,5 @@
-//! What a client asks about a queue, or of it, whose answer depends on who consumes from it and holds its messages.
+//! A client's questions and requests to a queue whose answers depend on who consumes from it and
+//! holds its messages.
 
 use super::{Client, Outcome, short};
 use warren_client::{Answer, request};

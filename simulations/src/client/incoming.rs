@@ -1,4 +1,4 @@
-//! What comes from the server: frames, put together to answers and events.
+//! Input from the server: frames, put together to answers and events.
 
 use super::{Client, Event, Failure, Outcome};
 use crate::message::MessageId;

@@ -69,7 +69,7 @@ impl Failure {
     }
 }
 
-/// What comes without being asked for.
+/// An event that the server sends unasked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// A message for a consumer.
@@ -92,7 +92,7 @@ pub struct Client {
     incoming: BytesMut,
     events: VecDeque<Event>,
     assembler: Assembler,
-    /// What a get was answered with.
+    /// The message that a get was answered with.
     got: Option<Incoming>,
     heartbeat: Duration,
     last_write: Instant,
@@ -392,7 +392,7 @@ impl Client {
             Ok(()) => loop {
                 match self.next_method(until).await {
                     Ok(Some(Answer::Other("connection.close-ok"))) => break Ok(()),
-                    // Whatever was under way, the end of the channel included.
+                    // Skips anything that was under way, the end of the channel included.
                     Ok(_) | Err(Failure::ChannelClosed(..)) => {}
                     Err(failure) => break Err(failure),
                 }
@@ -515,7 +515,7 @@ impl Client {
     fn checked<T>(&self, what: &str, since: Duration, result: Outcome<T>) -> Outcome<T> {
         result.inspect_err(|failure| {
             self.ended();
-            // What it asked after its silence may have met a connection that the node had ended.
+            // A request after its silence may have met a connection that the node had ended.
             let excused = self.silent || self.is_silent();
             if excused && matches!(failure, Failure::Lost(_) | Failure::ConnectionClosed(..)) {
                 return;

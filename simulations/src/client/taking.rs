@@ -1,7 +1,8 @@
 //! How a client takes messages: as a consumer or one by one, with acknowledgements or without.
 //!
-//! What is taken without acknowledgement is over when it has come. If the connection ends while something may be on its way so, that may be lost, rightly: the
-//! oracle is told what was at stake, and how it ended.
+//! A delivery without acknowledgement is settled when it has come. If the connection ends while
+//! something may be on its way so, that may be lost, rightly: the oracle is told what was at stake,
+//! and how it ended.
 
 use super::{Client, DEADLINE, Incoming, Outcome, short};
 use crate::invariants::{Delivery, Messages, Stake};
@@ -43,7 +44,7 @@ impl Client {
         self.call(request::consume(queue, CONSUMER, true)).await
     }
 
-    /// Ends its consumer. What it was given comes before that is answered, and waits among the events.
+    /// Ends its consumer. Its deliveries come before that is answered, and wait among the events.
     pub async fn cancel(&mut self) -> Outcome<()> {
         let cancel = BasicCancel {
             consumer_tag: short(CONSUMER),

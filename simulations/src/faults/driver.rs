@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// On a bad link, how often a packet is lost together with all that are under way.
 const LOSS: f64 = 0.05;
-/// What a fault has led to may go on for so long after its end: links are made again, leaders come back.
+/// A fault's effects may go on for so long after its end: links are made again, leaders come back.
 const AFTERMATH: Duration = Duration::from_secs(1);
 /// Log entries that rot at once, at most.
 const ROTTEN: u64 = 20;
@@ -298,7 +298,7 @@ impl Driver {
         }
         let (from, to) = (node_name(a), node_name(b));
         sim.set_link_fail_rate(from.as_str(), to.as_str(), if lossy { LOSS } else { 0.0 });
-        // What is held comes through before anything else is decided on.
+        // Delayed packets come through before anything else is decided on.
         sim.release(from.as_str(), to.as_str());
         sim.repair(from.as_str(), to.as_str());
         if cut {

@@ -25,7 +25,7 @@ const SLOW_SYNC_MIN: Duration = Duration::from_millis(80);
 /// And by less than so much more.
 const SLOW_SYNC_SPREAD_MS: u64 = 221;
 
-/// What a fault does.
+/// The kind of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     /// A node loses power: what it had not synced is lost but for a part.
@@ -220,9 +220,9 @@ pub struct Fault {
     pub at: Duration,
     /// How long it lasts.
     pub lasts: Duration,
-    /// What it does.
+    /// Its kind.
     pub kind: Kind,
-    /// Whom it strikes.
+    /// The node that it strikes.
     pub node: usize,
     /// The other end, where there is one.
     pub other: usize,

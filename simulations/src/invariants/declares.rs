@@ -55,7 +55,7 @@ impl Fact {
     }
 }
 
-/// What was answered.
+/// The facts that the answers have established.
 #[derive(Debug)]
 pub struct Declares {
     settled: BTreeMap<Fact, bool>,

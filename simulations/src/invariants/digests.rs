@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use warren_routing::Table;
 
-/// What was seen at each index, by whom first.
+/// The digest seen at each index, and the node that showed it first.
 #[derive(Debug, Default)]
 pub struct Digests {
     seen: BTreeMap<u64, ([u8; 32], String)>,

@@ -14,7 +14,7 @@ type Members = Vec<(String, Vec<u8>)>;
 /// The queue of each key.
 type Map = Vec<String>;
 
-/// What was seen of each exchange.
+/// The mappings seen for each exchange.
 #[derive(Debug, Default)]
 pub struct HashRing {
     maps: BTreeMap<(String, Members), Map>,

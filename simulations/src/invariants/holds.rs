@@ -1,9 +1,11 @@
 //! A message is with one consumer: while a client whose node lives and has no fault holds a message, or has acknowledged it, nobody gets it again, whatever
 //! happens to the other nodes.
 //!
-//! A server may know of a connection's end before its client does, so what looks wrong is a suspicion at first, and is dropped if the connection turns out
-//! to have ended, or the node to have had a fault. What needed no acknowledgement is settled by the node itself: the connection's end is no excuse there.
-//! Nor is it wrong if the other delivery reached its consumer late, through a node with a fault, and that consumer's connection ended with it.
+//! A server may know of a connection's end before its client does, so what looks wrong is a
+//! suspicion at first, and is dropped if the connection turns out to have ended, or the node to
+//! have had a fault. A delivery that needed no acknowledgement is settled by the node itself: the
+//! connection's end is no excuse there. Nor is it wrong if the other delivery reached its consumer
+//! late, through a node with a fault, and that consumer's connection ended with it.
 
 use crate::message::MessageId;
 use crate::options::node_name;
@@ -15,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// An acknowledgement is sure to be in the log when its connection lives on for so long.
 const SURE: Duration = Duration::from_secs(10);
 
-/// What its consumer did with a delivered message.
+/// A consumer's handling of a delivered message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Doing {
     Holds,
@@ -42,7 +44,7 @@ struct Connection {
 struct Suspicion {
     connection: u32,
     since: Duration,
-    /// Who got the message besides, and when.
+    /// The other connection that got the message besides, and when.
     other: (u32, Duration),
     due: Duration,
     /// The connection's end is no excuse.
@@ -50,7 +52,7 @@ struct Suspicion {
     what: String,
 }
 
-/// Who has which message.
+/// The holder of each message.
 #[derive(Debug, Default)]
 pub struct Holds {
     holders: BTreeMap<String, BTreeMap<MessageId, Holder>>,

@@ -2,9 +2,11 @@
 //! often its leader changes: the consumer is counted, what it holds is neither counted as ready nor
 //! purged, and the queue is not deleted as unused, nor as empty while it has ready messages.
 //!
-//! Held against what the queue's only clients know: one consumes, the other publishes and asks. It holds while the consumer's connection lives and its node has no
-//! fault: a leader need not wait for long for a node that it is not linked with. What cannot be known leaves room: a publish without an outcome may be ready, what is on its
-//! way to the consumer may be lost with a leader and be ready again, and so is what was put back, sooner or later.
+//! Checked against what the queue's only clients know: one consumes, the other publishes and asks.
+//! It holds while the consumer's connection lives and its node has no fault: a leader need not wait
+//! for long for a node that it is not linked with. Uncertainty leaves room: a publish without an
+//! outcome may be ready, what is on its way to the consumer may be lost with a leader and be ready
+//! again, and so is what was put back, sooner or later.
 
 use crate::message::MessageId;
 use std::collections::BTreeSet;
@@ -12,7 +14,7 @@ use std::collections::BTreeSet;
 /// How a queue's leader that cannot be reached, or that cannot say for certain, is reported.
 const NOBODY_ANSWERS: &str = "down or inaccessible";
 
-/// What is asked of a queue.
+/// A question to a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Question {
     /// How many messages are ready, and how many consumers there are.
@@ -28,7 +30,7 @@ pub enum Question {
     },
 }
 
-/// What comes of it.
+/// The queue's answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
     /// So many ready messages, and consumers.
@@ -41,18 +43,18 @@ pub enum Answer {
     Refused(u16, String),
 }
 
-/// What may be ready in a queue.
+/// Bounds on a queue's ready messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Ready {
     least: u64,
     most: u64,
 }
 
-/// What is known of a queue before something is asked.
+/// The known state of a queue before a question.
 #[derive(Clone, Copy, Debug)]
 pub struct Before {
     ready: Ready,
-    /// What the consumer may be sent besides what it holds.
+    /// The number of messages that the consumer may be sent besides those it holds.
     on_its_way_max: usize,
 }
 
@@ -68,7 +70,7 @@ pub struct Inspected {
     unnamed: u64,
     /// In the queue for certain, ready or not.
     there: BTreeSet<MessageId>,
-    /// What the consumer holds.
+    /// The messages that the consumer holds.
     held: BTreeSet<MessageId>,
     /// Put back, and not delivered again: a purge may come before that.
     put_back: BTreeSet<MessageId>,
@@ -160,7 +162,7 @@ impl Inspected {
     /// An answer has come. Says what it tells of the queue's contents.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the violation.
     pub fn answered(
         &mut self,
         before: Before,
@@ -220,7 +222,7 @@ impl Inspected {
         Err(self.says(Question::Purge, &told))
     }
 
-    /// Whatever was in the queue is gone, but for what was with the consumer or on its way there or back.
+    /// The queue's messages are gone, but for those with the consumer or on its way there or back.
     fn purged(&mut self, before: Before) {
         let sure = |id: &MessageId| self.there.contains(id) && !self.put_back.contains(id);
         self.stray.extend(self.open.extract_if(.., |id| sure(id)));
@@ -228,7 +230,8 @@ impl Inspected {
         self.there.retain(|id| self.held.contains(id));
     }
 
-    /// What a count says after the consumer's connection was closed. Who holds messages is counted, so if nobody is, they are ready.
+    /// Checks a count after the consumer's connection was closed. A consumer that holds messages is
+    /// counted, so if none is, they are ready.
     ///
     /// # Errors
     /// If messages are missing.

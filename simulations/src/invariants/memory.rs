@@ -1,6 +1,6 @@
 //! Nodes hold no more messages in memory than what is there, when queues have been drained: in their queues and on their links.
 
-/// What a node holds.
+/// A node's use of memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Memory {
     /// Bytes in its queues.

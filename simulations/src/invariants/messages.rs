@@ -1,5 +1,7 @@
-//! What is delivered was published: with this exchange, key and body, by a way that was once bound, not twice without saying so, in the order in which its
-//! publisher sent it; what was refused to its publisher never comes; and what was confirmed is delivered and acknowledged by the end, when all has been drained.
+//! A delivered message was published: with this exchange, key and body, by a way that was once
+//! bound, not twice without saying so, in the order in which its publisher sent it; a message
+//! refused to its publisher never comes; and a confirmed one is delivered and acknowledged by the
+//! end, when all has been drained.
 //!
 //! A message that needed no acknowledgement counts as acknowledged when it has come. Lost may be only what was on its way so when a connection ended.
 //! Order is held against each consumer's own deliveries that are not marked as redelivered: two consumers of one queue share it out as they like.
@@ -36,7 +38,7 @@ pub struct Delivery<'a> {
     pub body: &'a [u8],
 }
 
-/// What a publisher was told.
+/// The answer that a publisher got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fate {
     Unknown,
@@ -60,11 +62,11 @@ pub struct Messages {
     kinds: BTreeMap<String, &'static str>,
     /// Bindings that were ever asked for: queue, exchange, key.
     ways: BTreeSet<(String, String, String)>,
-    /// What came out of each queue, and which consumer has acknowledged it.
+    /// The messages that came out of each queue, and the consumer that acknowledged each.
     delivered: BTreeMap<String, BTreeMap<MessageId, Option<u32>>>,
-    /// What was delivered as new.
+    /// The messages delivered as new.
     delivered_new: BTreeSet<(String, MessageId)>,
-    /// What was put back and has not come again, with when that was, by queue.
+    /// The messages that were put back and have not come again, with when that was, by queue.
     put_back: BTreeMap<String, BTreeMap<MessageId, Duration>>,
     /// The latest number delivered, by consumer and publisher.
     latest: BTreeMap<(u32, u32), MessageId>,
@@ -278,7 +280,7 @@ impl Messages {
     /// A message was delivered. `disturbed` is when something last happened to the cluster.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the violation.
     pub fn delivered(
         &mut self,
         delivery: &Delivery<'_>,
@@ -328,12 +330,14 @@ impl Messages {
             first = true;
             None
         });
-        // What comes again has to be acknowledged again. But another consumer's acknowledgement may still be on its way, even after its connection has ended.
+        // A message that comes again has to be acknowledged again. But another consumer's
+        // acknowledgement may still be on its way, even after its connection has ended.
         *acknowledged_by = acknowledged_by.filter(|by| *by != delivery.consumer);
         if delivery.redelivered {
             return Ok(id);
         }
-        // What a node was given before it was taken for dead may reach its client after what came of that.
+        // A delivery that a node was given before it was taken for dead may reach its client after
+        // the redelivery that this caused.
         let overtaken = !first && disturbed + SETTLED > now;
         let is_second = !self.delivered_new.insert((queue.to_owned(), id));
         if is_second || (!first && !overtaken) {

@@ -1,4 +1,5 @@
-//! What must hold in every run, one file each. Each is fed by the [`crate::oracle`] or by clients, and says what it saw when it does not hold.
+//! The invariants that must hold in every run, one file each. Each is fed by the [`crate::oracle`]
+//! or by clients, and says what it saw when it does not hold.
 //!
 //! Further ones that need no state of their own: no client operation hangs and no client is cut off in calm ([`crate::client`]), and the cluster serves again soon
 //! after the last fault (`probe`); no simulated code panics and every node starts (`run`, `cluster`).

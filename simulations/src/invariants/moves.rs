@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_model::NodeId;
 
-/// What was preferred, or placed, so long ago may still be followed: shards move a few at a time.
+/// A preference or placement of so long ago may still be followed: shards move a few at a time.
 const FOLLOWED: Duration = Duration::from_secs(12);
 
-/// What is known of the shards, by number.
+/// The known state of the shards, by number.
 #[derive(Debug, Default)]
 pub struct Moves(BTreeMap<u16, Known>);
 
@@ -18,14 +18,14 @@ pub struct Moves(BTreeMap<u16, Known>);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Seen {
     pub(crate) leader: NodeId,
-    /// Who should lead it.
+    /// The node that should lead it.
     pub(crate) preferred: Option<NodeId>,
     pub(crate) replicas: Vec<NodeId>,
 }
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Who led it, and when that was last so.
+    /// The node that led it, and when that was last so.
     leader: Option<(NodeId, Duration)>,
     /// When each was last preferred.
     preferred: BTreeMap<NodeId, Duration>,

@@ -1,20 +1,21 @@
-//! What may rightly be lost: messages that were on their way to somebody who need not acknowledge them, and whose connection ended.
+//! Permitted losses: messages that were on their way to somebody who need not acknowledge them, and
+//! whose connection ended.
 //!
 //! A get is one message at most; a consumer may have been sent whatever was in its queue by then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What is on its way without an acknowledgement to come.
+/// The messages on their way without an acknowledgement to come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stake {
     /// One message: a get.
     One,
-    /// Whatever is in the queue: a consumer.
+    /// All messages in the queue: a consumer.
     All,
 }
 
-/// What is at stake, and what may be lost.
+/// The messages at stake, and those that may be lost.
 #[derive(Debug, Default)]
 pub(crate) struct Stakes {
     /// By channel.

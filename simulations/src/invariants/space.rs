@@ -1,6 +1,6 @@
 //! Disks hold no more than what is there and the bounds of the logs, when queues have been drained: what is gone goes from the disk, too.
 
-/// What a disk may hold.
+/// The bound on a disk's contents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Space {
     /// Bytes between two checkpoints of a shard.
@@ -19,7 +19,7 @@ pub struct Space {
 const ENTRY_BYTES: u64 = 512 << 10;
 /// Record bytes of a command, in the log and in the table, with its answer.
 const COMMAND_BYTES: u64 = 3 << 10;
-/// Whatever else a node writes.
+/// An allowance for a node's other writes.
 const BASE_BYTES: u64 = 1 << 20;
 
 impl Space {

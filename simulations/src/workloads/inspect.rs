@@ -75,7 +75,7 @@ struct Life {
     consumer: Client,
     queue: String,
     prefetch: u16,
-    /// What the consumer holds, by tag.
+    /// The deliveries that the consumer holds, by tag.
     held: BTreeMap<u64, MessageId>,
     /// A purge may be made yet, whenever that is.
     is_unsure: bool,
@@ -247,7 +247,7 @@ impl Life {
         match self.consumer.next_event(within).await? {
             Some(Event::Delivered(got)) => {
                 self.consumer.check(&self.queue, &got);
-                // What cannot be read has been judged.
+                // An unreadable body has been judged.
                 if let Some(id) = MessageId::read(&got.body) {
                     self.known.delivered(id);
                     self.held.insert(got.tag, id);
@@ -299,7 +299,8 @@ struct Burst {
 }
 
 impl Burst {
-    /// Publishes so many, and waits for what becomes of them. What failed may be published all the same, the one that it failed with as well.
+    /// Publishes so many, and waits for their outcomes. After a failure they may be published all
+    /// the same, including the one that failed.
     async fn publish(
         &mut self,
         client: &mut Client,
@@ -317,7 +318,7 @@ impl Burst {
                 None => return client.hung("confirms"),
             }
         }
-        // What was confirmed while something else was waited for.
+        // Confirms that came while something else was waited for.
         while let Some(event) = client.next_event(Duration::ZERO).await? {
             if let Event::Confirmed(ids, true) = event {
                 self.confirmed.extend(ids);

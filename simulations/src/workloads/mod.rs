@@ -1,7 +1,9 @@
-//! What clients do, one sort a file. Each client does one of them, over and over, until the run tells it to stop.
+//! The clients' workloads, one sort a file. Each client does one of them, over and over, until the
+//! run tells it to stop.
 //!
-//! Names are either a client's own, so that it knows what must be there, or shared, so that clients get in each other's way. What is left unknown by a failure
-//! is never asserted about again: an own name whose change was not answered is not used any more.
+//! Names are either a client's own, so that it knows what must be there, or shared, so that clients
+//! get in each other's way. State that a failure leaves unknown is never asserted about again: an
+//! own name whose change was not answered is not used any more.
 
 mod consume;
 mod contend;
@@ -106,7 +108,7 @@ pub(crate) struct Worker {
     takes: Vec<Take>,
     slow_ms: Vec<u64>,
     one_queue: bool,
-    /// What was added later draws from here, so that seeds go on meaning what they meant.
+    /// Choices added later draw from here, so that seeds go on meaning what they meant.
     later: StdRng,
 }
 
@@ -177,7 +179,7 @@ impl Worker {
         *self.pick(&traffic::TARGETS)
     }
 
-    /// What to consume from.
+    /// The queue to consume from.
     pub(crate) fn source(&mut self) -> &'static str {
         if self.one_queue {
             traffic::ONE_QUEUE

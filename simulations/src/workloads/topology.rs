@@ -43,7 +43,7 @@ impl Bound {
     }
 }
 
-/// What this client has made.
+/// The objects that this client has made.
 #[derive(Default)]
 struct Own {
     exchanges: Vec<Exchange>,
@@ -222,7 +222,7 @@ impl Step<'_> {
         bindings.any(|known| known.fact() == bound.fact())
     }
 
-    /// What was not there, and is refused since no majority took it, is never made.
+    /// An object that was not there, and is refused since no majority took it, is never made.
     fn note_refusal(&self, result: &Result<(), Failure>, fact: Fact) {
         if let Err(Failure::ConnectionClosed(NOT_AGREED, _)) = result {
             self.settle(fact, false);

@@ -1,11 +1,11 @@
-//! What is wrong, by class: counts, and the first few in words.
+//! Findings by class: counts, and the first few in words.
 
 use crate::history::Micros;
 
 /// How many findings of a class are kept in words.
 const EXAMPLES: usize = 10;
 
-/// What the broker did wrong.
+/// A class of broker misbehaviour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Class {
     /// Confirmed, and never delivered to a consumer that acknowledged it.
@@ -67,7 +67,7 @@ impl Class {
 pub struct Tally {
     /// Violations.
     pub violations: u64,
-    /// Those that a client of a node under fault has seen, which was not promised better.
+    /// Findings seen by a client of a node under fault, which was not promised better.
     pub excused: u64,
     /// The first violations: when, and what.
     pub examples: Vec<(Micros, String)>,

@@ -50,7 +50,7 @@ pub(super) fn check(
             rest = after;
             judge.message(number, seq, message, got);
         }
-        // What is left of this publisher's has numbers that it never came to.
+        // This publisher's remaining deliveries have numbers that it never came to.
         let unknown = rest.partition_point(|got| usize::from(got.delivery.publisher) <= number);
         judge.unpublished(&rest[..unknown]);
         rest = &rest[unknown..];

@@ -3,7 +3,7 @@
 //! Flow: [`check`] sorts all deliveries by message, judges every message by itself ([`messages`]), every consumer's order ([`order`]),
 //! every connection ([`links`]), and measures how long each fault held up the clients of the other nodes ([`stalls`]).
 //!
-//! What counts where:
+//! Findings count as follows:
 //! - *Lost*, *phantom*, *refused but applied* and *returned* count always.
 //! - *Duplicated*, *reordered* and *dropped* are promised to clients whose own node works. Where a client that is concerned was connected
 //!   to a node under fault at that time, the finding is *excused*: counted apart, and no violation. A node is under fault from the
@@ -29,10 +29,10 @@ use crate::history::{FaultLog, History, IncidentKind, Micros, Outcome};
 /// A second.
 pub const SECOND: Micros = 1_000_000;
 
-/// What the checker goes by.
+/// The checker's time limits.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// What takes longer is a hang.
+    /// A longer wait is a hang.
     pub hang: Micros,
     /// How long after all nodes routed again a node still counts as under fault: links and leases settle after that.
     pub grace: Micros,
@@ -40,18 +40,18 @@ pub struct Limits {
     pub notice: Micros,
 }
 
-/// What a round came to.
+/// The verdict on a round.
 #[derive(Debug, Default)]
 pub struct Verdict {
-    /// What is wrong.
+    /// The findings, by class.
     pub findings: Findings,
-    /// What was counted.
+    /// The round's counts.
     pub counts: Counts,
     /// How long each fault held up clients of the other nodes.
     pub stalls: Vec<Stall>,
 }
 
-/// What was counted.
+/// The counts of a round.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Messages published.

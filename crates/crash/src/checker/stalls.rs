@@ -12,7 +12,7 @@ use crate::history::{FaultKind, History, Micros, Outcome, Published};
 /// How long after a fault's end messages are counted to it, if no fault comes before.
 const AFTERMATH: Micros = 15 * SECOND;
 
-/// What one fault cost the clients of the other nodes.
+/// The stall that one fault caused for the clients of the other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stall {
     /// The kind of fault.
@@ -93,7 +93,7 @@ pub(super) fn measure(
     stalls
 }
 
-/// What came of the messages that were published to a queue since the fault.
+/// The outcomes of the messages published to a queue since the fault.
 #[derive(Default)]
 struct Queue {
     attempt: Option<Micros>,

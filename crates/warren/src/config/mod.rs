@@ -25,7 +25,7 @@ pub enum ConfigError {
     Parse {
         /// The file.
         path: PathBuf,
-        /// What and where.
+        /// The error and its position.
         message: String,
     },
     /// A value is out of its range.
@@ -35,9 +35,9 @@ pub enum ConfigError {
         path: String,
         /// The key.
         key: &'static str,
-        /// What it is set to.
+        /// The value that it is set to.
         value: String,
-        /// What is allowed.
+        /// The allowed values.
         allowed: String,
     },
 }
@@ -60,7 +60,7 @@ pub struct File {
     pub client_tls: Option<ClientTlsSection>,
     /// Limits.
     pub limits: LimitsSection,
-    /// What clients may do, beyond RabbitMQ's permissions.
+    /// Restrictions on clients, beyond RabbitMQ's permissions.
     pub authorization: Authorization,
     /// The log.
     pub log: Log,
@@ -196,7 +196,8 @@ fn yes() -> bool {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientTlsSection {
-    /// What the node shows to clients: its certificate, then those that lead to a CA that clients trust.
+    /// The chain that the node shows to clients: its certificate, then those that lead to a CA that
+    /// clients trust.
     pub certificate: PathBuf,
     /// Its key.
     pub key: PathBuf,
@@ -208,7 +209,7 @@ pub struct ClientTlsSection {
     /// The oldest version that is spoken.
     #[serde(default)]
     pub min_version: TlsVersion,
-    /// What names the user in a client's certificate, for logins with EXTERNAL.
+    /// The part of a client's certificate that names the user, for logins with EXTERNAL.
     #[serde(default)]
     pub login_from: LoginFrom,
 }
@@ -300,7 +301,8 @@ impl Default for LimitsSection {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Authorization {
-    /// Whoever publishes to an exchange needs write permission on each queue that a message goes to as well; queues without are left out. The same on all nodes.
+    /// A user who publishes to an exchange needs write permission on each queue that a message goes
+    /// to as well; queues without are left out. The same on all nodes.
     pub queue_write_checks: bool,
 }
 
@@ -347,9 +349,9 @@ pub struct Tracing {
 pub enum Level {
     /// Failures.
     Error,
-    /// What an operator should look at.
+    /// Events that an operator should look at.
     Warn,
-    /// What an operator wants to know.
+    /// Events that an operator wants to know of.
     Info,
     /// For finding faults.
     Debug,

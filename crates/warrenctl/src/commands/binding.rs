@@ -17,7 +17,7 @@ const COLUMNS: [&str; 6] = [
     "arguments",
 ];
 
-/// What can be done with bindings.
+/// The verbs for bindings.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List bindings.
@@ -31,7 +31,7 @@ pub enum Verb {
     Delete(Ends),
 }
 
-/// What a binding leads to.
+/// The kind of a binding's destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum To {
     /// A queue.
@@ -47,7 +47,7 @@ pub struct Ends {
     source: String,
     /// The queue or exchange that they go to.
     destination: String,
-    /// What the destination is.
+    /// The kind of destination.
     #[arg(long, value_enum, default_value_t = To::Queue)]
     to: To,
     /// The binding key.

@@ -9,16 +9,16 @@ use warren_certificates::{Error, NewCa};
 use crate::failure::Failure;
 use crate::output;
 
-/// What can be done with certificates.
+/// The verbs for certificates.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Make the certificates of nodes or clients in a folder, and the CA that signs them unless it
     /// is there already.
     ///
-    /// What is there is kept while it has more than 30 days left, the names that are asked for, and
-    /// its CA. A node needs ca.pem and its own NAME.pem and NAME.key; ca.key stays where
-    /// certificates are made. With --host a node's certificate serves AMQPS and HTTPS under these
-    /// names, too.
+    /// An existing certificate is kept while it has more than 30 days left, the names that are
+    /// asked for, and its CA. A node needs ca.pem and its own NAME.pem and NAME.key; ca.key stays
+    /// where certificates are made. With --host a node's certificate serves AMQPS and HTTPS under
+    /// these names, too.
     ///
     /// With --client they are of users who log in with them (SASL EXTERNAL) where client_tls.ca
     /// names this CA: alice's certificate is that of user 'CN=alice', or 'alice' if
@@ -46,10 +46,10 @@ pub struct Generate {
     hosts: Vec<String>,
 }
 
-/// What has to be known of a new CA.
+/// The notice about a new CA.
 const ONLY_HERE: &str = "what it signs is trusted only where this CA is: for a cluster that is there already, name the folder with its ca.key in --folder";
 
-/// What has to be known of a CA that is new since the one before has ended.
+/// The notice about a CA that is new since the one before has ended.
 fn renewed(ended: &str) -> String {
     format!(
         "the one before ended on {ended}, and what it has signed is of no use any more: make the certificates of all nodes and clients anew, and put the new ca.pem where the old one is"

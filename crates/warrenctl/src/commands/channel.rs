@@ -7,7 +7,7 @@ use super::listing::ListOptions;
 use crate::client::segment;
 use crate::failure::Failure;
 
-/// What a list shows.
+/// The columns of a list.
 pub const COLUMNS: [&str; 9] = [
     "name",
     "node",
@@ -20,7 +20,7 @@ pub const COLUMNS: [&str; 9] = [
     "prefetch_count",
 ];
 
-/// What can be done with channels.
+/// The verbs for channels.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List channels.

@@ -29,7 +29,7 @@ const MEMBERS: [&str; 13] = [
     "http",
 ];
 
-/// What can be done with the cluster.
+/// The verbs for the cluster.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Show the nodes, the metadata leader and how far this node has applied the log.
@@ -99,7 +99,7 @@ pub struct Forget {
     force: bool,
 }
 
-/// What is waited for.
+/// The condition to wait for.
 #[derive(Debug, clap::Args)]
 pub struct AwaitReady {
     /// So many nodes at least are up.
@@ -304,7 +304,7 @@ fn tell_anew(context: &Context, mut answer: Value, node: &str) -> Result<(), Fai
     tell(context, &answer)
 }
 
-/// What is to be known if durable queues have fewer copies than the cluster's nodes could hold.
+/// A notice for when durable queues have fewer copies than the cluster's nodes could hold.
 fn fewer_copies(answer: &Value) -> Option<String> {
     let count = |name: &str| answer.get(name).and_then(Value::as_u64);
     let (copies, at_most) = (count("copies")?, count("copies_at_most")?);
@@ -344,7 +344,7 @@ pub fn client_of(context: &Context, name: &str) -> Result<Client, Failure> {
     }
 }
 
-/// What each node says, in their order; all are asked at once.
+/// The nodes' answers, in their order; all are asked at once.
 pub fn of_each<T: Send>(members: &[Value], ask: impl Fn(&Value) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
         let ask = &ask;

@@ -18,7 +18,7 @@ const COLUMNS: [&str; 9] = [
     "user_provided_name",
 ];
 
-/// What can be done with connections.
+/// The verbs for connections.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List connections.
@@ -62,7 +62,7 @@ pub struct Name {
 pub struct Close {
     /// Its name, as the list has it.
     name: String,
-    /// What its client is told.
+    /// The reason that its client is given.
     #[arg(long, default_value = "Closed via warrenctl")]
     reason: String,
 }
@@ -73,7 +73,7 @@ pub struct CloseAll {
     /// Whose.
     #[arg(long, value_name = "USER")]
     of_user: String,
-    /// What their clients are told.
+    /// The reason that their clients are given.
     #[arg(long, default_value = "Closed via warrenctl")]
     reason: String,
 }
@@ -126,7 +126,8 @@ pub fn close_all(context: &Context, user: &str, reason: &str) -> Result<(), Fail
     Ok(())
 }
 
-/// Closes the connections of all users, or of those in a virtual host, without asking; no more than `limit`, if that is not 0.
+/// Closes the connections of all users, or of those in a virtual host, without asking; no more than
+/// `limit`, if that is not 0.
 pub fn close_everywhere(
     context: &Context,
     vhost: Option<&str>,

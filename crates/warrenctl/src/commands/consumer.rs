@@ -7,7 +7,7 @@ use super::listing::ListOptions;
 use crate::client::segment;
 use crate::failure::Failure;
 
-/// What a list shows.
+/// The columns of a list.
 pub const COLUMNS: [&str; 9] = [
     "queue.vhost",
     "queue.name",
@@ -20,7 +20,7 @@ pub const COLUMNS: [&str; 9] = [
     "active",
 ];
 
-/// What can be done with consumers.
+/// The verbs for consumers.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List consumers.

@@ -22,7 +22,7 @@ const ALL: &str = "/api/definitions";
 /// So many users that change are named.
 const NAMED_MAX: usize = 20;
 
-/// What can be done with definitions.
+/// The verbs for definitions.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Print the definitions of the cluster or of a virtual host, or write them to a file.
@@ -50,7 +50,8 @@ pub struct Options {
 pub struct Export {
     #[command(flatten)]
     options: Options,
-    /// Leave out the passwords that RabbitMQ cannot check, those that were set here, and name their users.
+    /// Leave out the passwords that RabbitMQ cannot check, those that were set here, and name their
+    /// users.
     #[arg(long)]
     for_rabbitmq: bool,
 }
@@ -224,7 +225,7 @@ fn told_here(failure: Failure) -> Failure {
     failure
 }
 
-/// What an import would do, for people.
+/// The plan of an import, for people.
 fn planned(report: &Value) -> String {
     let idle = idle(report);
     let rest = if idle.is_empty() {
@@ -247,7 +248,8 @@ fn told(report: &Value) -> String {
     }
 }
 
-/// What is changed that was there before, if anything is; users by their names, since a wrong one locks people out.
+/// The existing objects that are changed, if any; users by their names, since a wrong one locks
+/// people out.
 fn changed(report: &Value) -> Option<String> {
     let users = report.get("changed_users").and_then(Value::as_array);
     let named = users.into_iter().flatten().map(|user| {
@@ -282,7 +284,7 @@ fn counts(report: &Value, of: &str, users: &str) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join(", "))
 }
 
-/// What has no effect: one object a line, with all that is in it.
+/// The definitions without effect: one object a line, with all that is in it.
 fn idle(report: &Value) -> String {
     let rows = report.get("without_effect").and_then(Value::as_array);
     let text = |row: &Value, key: &str| output::cell(row.get(key).unwrap_or(&Value::Null));

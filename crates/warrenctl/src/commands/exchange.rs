@@ -18,7 +18,7 @@ const COLUMNS: [&str; 7] = [
     "arguments",
 ];
 
-/// What can be done with exchanges.
+/// The verbs for exchanges.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List exchanges.

@@ -1,8 +1,10 @@
 //! `warrenctl cluster health`: whether the cluster is well, node by node, with one verdict and the reasons for it.
 //!
-//! The node that is asked knows its members; each member is asked about itself, all at once, so that one that hangs costs its deadline once. What makes a
-//! cluster unwell: queues that are not available, a node that is down, does not serve or has an alarm, links that are missing between nodes that are up, no
-//! leader. A cluster that cannot lose another node is unwell if it has lost one already, and only warned of if it never had enough.
+//! The node that is asked knows its members; each member is asked about itself, all at once, so
+//! that one that hangs costs its deadline once. A cluster is made unwell by: queues that are not
+//! available, a node that is down, does not serve or has an alarm, links that are missing between
+//! nodes that are up, no leader. A cluster that cannot lose another node is unwell if it has lost
+//! one already, and only warned of if it never had enough.
 
 use std::panic::resume_unwind;
 use std::time::{Duration, Instant};
@@ -193,7 +195,7 @@ impl Shards {
     }
 }
 
-/// What is wrong, the worst first, and what is to be known.
+/// The reasons why the cluster is unwell, the worst first, and the warnings.
 fn judge(cluster: &Value, shards: &Shards, nodes: &[Value]) -> (Vec<String>, Vec<String>) {
     let (mut reasons, mut warnings) = (Vec::new(), Vec::new());
     match shards.without_leader[..] {

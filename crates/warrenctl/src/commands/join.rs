@@ -85,7 +85,7 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What is left to do, a step a line. `nodes`: how many there are then.
+/// The remaining steps, one a line. `nodes`: how many there are then.
 fn steps(options: &Join, file: &str, nodes: usize) -> String {
     let (node, certificates) = (&options.node, options.certificates.display());
     format!(

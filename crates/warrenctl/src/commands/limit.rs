@@ -7,7 +7,7 @@ use super::Context;
 use crate::client::{Method, segment};
 use crate::failure::Failure;
 
-/// What can be done with limits.
+/// The verbs for limits.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List the limits of virtual hosts, or those of users.
@@ -27,7 +27,7 @@ pub enum Verb {
     Clear(Clear),
 }
 
-/// What is limited.
+/// The kind of limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Limit {
     /// Client connections, of a virtual host or a user.
@@ -71,7 +71,7 @@ pub struct List {
 /// A limit to be set.
 #[derive(Debug, clap::Args)]
 pub struct Set {
-    /// What is limited.
+    /// The kind of limit.
     #[arg(value_enum)]
     limit: Limit,
     /// To how many; a negative number sets no bound.
@@ -84,7 +84,7 @@ pub struct Set {
 /// A limit to be taken away.
 #[derive(Debug, clap::Args)]
 pub struct Clear {
-    /// What is limited.
+    /// The kind of limit.
     #[arg(value_enum)]
     limit: Limit,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! What the `list` verbs of exchanges, queues and bindings share: all virtual hosts or one, as rows of a table.
+//! Code shared by the `list` verbs of exchanges, queues and bindings: all virtual hosts or one, as
+//! rows of a table.
 
 use serde_json::Value;
 

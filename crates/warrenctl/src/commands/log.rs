@@ -14,7 +14,7 @@ use crate::output;
 /// How often a log that is followed is asked for.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// What can be done with logs.
+/// The verbs for logs.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Print the last lines of a node's log, and with --follow those that come.

@@ -22,7 +22,7 @@ const COLUMNS: [&str; 7] = [
     "properties",
 ];
 
-/// What can be done with messages.
+/// The verbs for messages.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Publish a message, and say whether any queue took it.

@@ -45,7 +45,7 @@ use crate::client::{Client, Method, Request};
 use crate::failure::Failure;
 use crate::{output, profile};
 
-/// What every command needs: whom to ask and how to print.
+/// The context of every command: whom to ask and how to print.
 pub struct Context {
     /// The node that is asked.
     pub client: Client,
@@ -209,7 +209,7 @@ pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
         }
         match once(arguments) {
             Ok(()) => seen = true,
-            // What is watched may come and go, and a node that starts knows no users yet.
+            // The watched object may come and go, and a node that starts knows no users yet.
             Err(failure) if seen && !matches!(failure, Failure::Output(_)) => {
                 eprintln!("warrenctl: {failure}");
             }

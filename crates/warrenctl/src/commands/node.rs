@@ -19,7 +19,7 @@ const COLUMNS: [&str; 9] = [
     "fd_used",
 ];
 
-/// What can be done with nodes.
+/// The verbs for nodes.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List the nodes; of one that does not answer only its name is known.

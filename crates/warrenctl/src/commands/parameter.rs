@@ -7,7 +7,7 @@ use super::Context;
 use crate::client::{Method, segment};
 use crate::failure::Failure;
 
-/// What can be done with parameters.
+/// The verbs for parameters.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List global parameters, or those of a component in virtual hosts.

@@ -15,11 +15,11 @@ use crate::{output, text};
 const SALT_BYTES: usize = 16;
 /// Of RabbitMQ's hashes.
 const SHORT_SALT: usize = 4;
-/// What OWASP recommends at the least, and the server takes for itself.
+/// The minimum that OWASP recommends, and the server takes for itself.
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
 
-/// What can be done with passwords.
+/// The verbs for passwords.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Print the salted hash of a password, for password_hash in definitions.

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 
 const COLUMNS: [&str; 5] = ["vhost", "user", "configure", "write", "read"];
 
-/// What can be done with permissions.
+/// The verbs for permissions.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List permissions: all, those in a virtual host, or those of a user.

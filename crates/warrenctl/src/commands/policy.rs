@@ -17,7 +17,7 @@ const COLUMNS: [&str; 6] = [
     "priority",
 ];
 
-/// What can be done with policies.
+/// The verbs for policies.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List policies.
@@ -36,7 +36,7 @@ pub enum Verb {
     Delete(InVhost),
 }
 
-/// What a policy applies to.
+/// The kind of object that a policy applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub enum ApplyTo {
@@ -69,13 +69,13 @@ pub struct Declare {
     /// Regular expression over names.
     #[arg(long, value_name = "REGEX")]
     pattern: String,
-    /// What it applies to.
+    /// The kind of object that it applies to.
     #[arg(long, value_enum, default_value_t = ApplyTo::All)]
     apply_to: ApplyTo,
     /// Of several that match the one with the greatest priority applies.
     #[arg(long, default_value_t = 0, allow_hyphen_values = true)]
     priority: i64,
-    /// What it sets; may be repeated.
+    /// A key that it sets, with its value; may be repeated.
     #[arg(long = "set", value_name = "NAME=VALUE", value_parser = arguments::pair, required = true)]
     definition: Vec<(String, Value)>,
 }

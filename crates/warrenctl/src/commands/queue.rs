@@ -25,7 +25,7 @@ const COLUMNS: [&str; 11] = [
     "arguments",
 ];
 
-/// What can be done with queues.
+/// The verbs for queues.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List queues.
@@ -65,7 +65,8 @@ pub enum Verb {
     /// Let a paused queue deliver again.
     #[command(after_help = "Example: warrenctl queue resume orders")]
     Resume(InVhost),
-    /// Show the messages that died in a queue and had nowhere to go; or return, move or delete them.
+    /// Show the messages that died in a queue and had nowhere to go; or return, move or delete
+    /// them.
     #[command(after_help = "Example: warrenctl queue parked orders --return")]
     Parked(shelf::Parked),
 }
@@ -132,7 +133,7 @@ pub struct Delete {
     if_unused: bool,
 }
 
-/// Who is to lead.
+/// A queue and the node that is to lead it.
 #[derive(Debug, clap::Args)]
 pub struct TransferLeader {
     #[command(flatten)]

@@ -21,7 +21,7 @@ const MEMBERS: [&str; 6] = [
 
 const MOVES: [&str; 5] = ["shard", "what", "from", "to", "when"];
 
-/// What can be done with the ring.
+/// The verbs for the ring.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Show the ring's epoch, its members and how many shards each owns.

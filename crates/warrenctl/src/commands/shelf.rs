@@ -1,4 +1,5 @@
-//! The verbs of `queue` and `message` that look at a queue's messages, move them, or send them home.
+//! The verbs of `queue` and `message` that look at a queue's messages, move them, or send them
+//! home.
 
 use serde_json::{Value, json};
 

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 
 const COLUMNS: [&str; 5] = ["vhost", "user", "exchange", "write", "read"];
 
-/// What can be done with topic permissions.
+/// The verbs for topic permissions.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List topic permissions: all, those in a virtual host, or those of a user.

@@ -19,7 +19,7 @@ const TAGS: [&str; 5] = [
 /// The tag that keeps a user from being changed by anything but an import.
 const PROTECTED: &str = "protected";
 
-/// What can be done with users.
+/// The verbs for users.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List users.
@@ -207,7 +207,7 @@ pub fn list(context: &Context, columns: &[&str]) -> Result<(), Failure> {
 
 /// Makes a user with a password.
 pub fn add(context: &Context, name: &str, password: &str) -> Result<(), Failure> {
-    // Whoever is there already keeps tags and password: this is no way to change them.
+    // An existing user keeps tags and password: this is no way to change them.
     if context.client.get(&path(name), &[]).is_ok() {
         return Err(Failure::Data(format!("user '{name}' exists already")));
     }

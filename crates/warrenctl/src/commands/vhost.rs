@@ -9,7 +9,7 @@ use crate::failure::Failure;
 
 const COLUMNS: [&str; 4] = ["name", "description", "tags", "default_queue_type"];
 
-/// What can be done with virtual hosts.
+/// The verbs for virtual hosts.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List virtual hosts.
@@ -34,7 +34,7 @@ pub enum Verb {
 pub struct Declare {
     /// Its name.
     pub name: String,
-    /// What it is for.
+    /// Its purpose.
     #[arg(long)]
     description: Option<String>,
     /// Its tags, for people.

@@ -63,14 +63,16 @@ impl Beside {
     }
 }
 
-/// A command that gets only what processor time others leave, so that tests of real processes do not notice it.
+/// A command that gets only what processor time others leave, so that tests of real processes do
+/// not notice it.
 pub fn idle(repository: &Repository, program: impl AsRef<std::ffi::OsStr>) -> Command {
     let mut command = repository.command("chrt");
     command.args(["--idle", "0"]).arg(program);
     command
 }
 
-/// A command that has a loopback interface of its own and no other, so that servers can listen on ports that others have, too; none where the system does not allow it.
+/// A command that has a loopback interface of its own and no other, so that servers can listen on
+/// ports that others have, too; none where the system does not allow it.
 pub fn in_own_network(command: &Command) -> Option<Command> {
     let own = |words: &[&str]| {
         let mut unshare = Command::new("unshare");

@@ -1,6 +1,7 @@
 //! The black-box tests: clients of several languages, driven by pytest, against the release binaries.
 //!
-//! The tests start their own cluster through this very program, so what they need from the build is built here first.
+//! The tests start their own cluster through this very program, so what they need from the build is
+//! built here first.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -68,8 +69,9 @@ pub fn pytest(repository: &Repository, python: &Path, tests: &str) -> Command {
     pytest
 }
 
-/// Runs all tests, which wait most of the time: those of the shared cluster beside those that start others, and then those that want the
-/// machine for themselves. Which test belongs where, `tests/blackbox/conftest.py` knows.
+/// Runs all tests, which wait most of the time: those of the shared cluster beside those that start
+/// others, and then those that want the machine for themselves. Which test belongs where,
+/// `tests/blackbox/conftest.py` knows.
 fn all(repository: &Repository, pytest: impl Fn() -> Command) -> Result<()> {
     let part = |name: &str| {
         let mut pytest = pytest();

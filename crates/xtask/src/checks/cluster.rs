@@ -1,4 +1,5 @@
-//! What somebody does first with Warren: `cargo xtask cluster` with its options and actions, as a command, and the server without any argument.
+//! A newcomer's first steps with Warren: `cargo xtask cluster` with its options and actions, as a
+//! command, and the server without any argument.
 //!
 //! All of it is on the ports that the configuration files name, which must be free: whoever has one is told.
 
@@ -34,7 +35,7 @@ pub fn check(repository: &Repository) -> Result<()> {
     };
     let result = tried.all_nodes().and_then(|()| tried.one_node());
     if result.is_err() {
-        // What a command has left running that did not do what it should.
+        // Stops any nodes that a failed command has left running.
         let _ = tried.run(&["down"]);
     }
     result?;

@@ -37,7 +37,8 @@ pub struct Arguments {
     /// Run the steps after one that failed, too.
     #[arg(long)]
     keep_going: bool,
-    /// Minutes that all steps may take together. Only the simulator heeds it: it takes what the others leave, and gives up fresh seeds first.
+    /// Minutes that all steps may take together. Only the simulator heeds it: it takes what the
+    /// others leave, and gives up fresh seeds first.
     #[arg(long, value_name = "MINUTES")]
     limit: Option<u16>,
     #[command(flatten)]
@@ -69,7 +70,8 @@ enum Step {
     Unit,
     /// Examples in the documentation.
     Doc,
-    /// What earlier releases promise: their stored data, commands, flags, routes, metrics and configuration.
+    /// The promises of earlier releases: their stored data, commands, flags, routes, metrics and
+    /// configuration.
     Released,
     /// Compiles the simulator and the Rust client of the black-box tests.
     Programs,
@@ -83,11 +85,12 @@ enum Step {
     Crash,
     /// The crash test against a server with a planted bug, which it must find.
     CrashFinds,
-    /// The simulator: two minutes of seeds that are drawn from the commit's id, and some planted bugs until each is found; less where `--limit` is near.
+    /// The simulator: two minutes of seeds that are drawn from the commit's id, and some planted
+    /// bugs until each is found; less where `--limit` is near.
     Fresh,
 }
 
-/// What `quick` stands for.
+/// The steps that `quick` stands for.
 const QUICK: [Step; 6] = [
     Step::Fmt,
     Step::Rules,

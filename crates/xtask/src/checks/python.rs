@@ -1,4 +1,5 @@
-//! Python for the tests: a virtual environment in the target folder with the versions of `tests/requirements.txt`, and the lints of what is written in it.
+//! Python for the tests: a virtual environment in the target folder with the versions of
+//! `tests/requirements.txt`, and the lints of what is written in it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,6 @@
-//! What earlier releases promise, checked against the release binaries: `tests/released` has what they stored, their configuration, and what programs use. Their servers
-//! are built from their commits, since nodes are also upgraded one after the other.
+//! The promises of earlier releases, checked against the release binaries: `tests/released` has
+//! what they stored, their configuration, and what programs use. Their servers are built from their
+//! commits, since nodes are also upgraded one after the other.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,8 @@ fn releases(folder: &Path) -> Result<Vec<String>> {
     Ok(names.collect())
 }
 
-/// Builds the server of a release into a folder of that name, unless it is there: in today's target folder, which has most of what it depends on.
+/// Builds the server of a release into a folder of that name, unless it is there: in today's target
+/// folder, which has most of what it depends on.
 fn build_server(repository: &Repository, commit: &str, into: &Path) -> Result<()> {
     let server = into.join(commit);
     if server.is_file() {

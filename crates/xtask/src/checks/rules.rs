@@ -1,7 +1,8 @@
 //! The floor plan as a check: which crate may depend on which, and what the pure crates may use.
 //!
-//! The arrows are those of the layout: `A: B` says that A may depend on B, and on whatever B may depend on. There are none among session,
-//! routing, queue and placement. What a pure crate's code may call is clippy's matter, through a configuration that all of them share.
+//! The arrows are those of the layout: `A: B` says that A may depend on B, and on whatever B may
+//! depend on. There are none among session, routing, queue and placement. The calls allowed in a
+//! pure crate's code are clippy's matter, through a configuration that all of them share.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -71,7 +72,8 @@ const PURE: &[&str] = &[
     "warren-placement",
 ];
 
-/// What a pure crate may use from outside: nothing here reads a clock, draws randomness or does I/O by itself.
+/// The outside crates that a pure crate may use: nothing here reads a clock, draws randomness or
+/// does I/O by itself.
 const PURE_DEPENDENCIES: &[&str] = &[
     "blake3",
     "bytes",

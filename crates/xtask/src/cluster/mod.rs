@@ -1,8 +1,10 @@
 //! `cargo xtask cluster`: the cluster of `cluster-config/` on this machine.
 //!
-//! Flow of `cluster`: build, make the certificates that are missing, start the nodes ([`process`]), wait until they route ([`health`]),
-//! prove the main job ([`proof`]), then stay until Ctrl-C or leave them running (`--detach`). What runs is known from the data folder
-//! alone, by process id and start time: nothing is ever signalled that was not recorded there by this program.
+//! Flow of `cluster`: build, make the certificates that are missing, start the nodes ([`process`]),
+//! wait until they route ([`health`]), prove the main job ([`proof`]), then stay until Ctrl-C or
+//! leave them running (`--detach`). The running nodes are known from the data folder alone, by
+//! process id and start time: nothing is ever signalled that was not recorded there by this
+//! program.
 
 pub mod health;
 pub mod interrupt;
@@ -209,7 +211,7 @@ fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Resul
     result.and(stopped)
 }
 
-/// What Ctrl-C does to the nodes, of which so many were started here.
+/// The effect of Ctrl-C on the nodes, of which so many were started here.
 fn at_the_end(cluster: &Cluster, started: usize) -> String {
     match started {
         0 => format!(

@@ -79,7 +79,7 @@ impl Cluster {
         Self::new(repository, data, size)
     }
 
-    /// What its user types for `action`, such as `down`, on this cluster.
+    /// The command that its user types for `action`, such as `down`, on this cluster.
     pub fn command(&self, action: &str) -> String {
         let mut command = format!("cargo xtask cluster {action}");
         if self.elsewhere {

@@ -1,6 +1,7 @@
 //! The main job, once through all nodes: declared on one node, published on the next, consumed on the third, and all routing tables equal.
 //!
-//! What it declares is removed again, also when it fails; names are new each time, so that it may run on a cluster in use.
+//! The objects that it declares are removed again, also when it fails; names are new each time, so
+//! that it may run on a cluster in use.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

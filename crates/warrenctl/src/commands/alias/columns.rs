@@ -25,7 +25,7 @@ use Source::{Always, Field, Nothing, Same, Tags};
 
 /// One of rabbitmqctl's lists.
 pub struct Listing {
-    /// What is shown if nothing is asked for.
+    /// The columns shown if none are asked for.
     pub usual: &'static [&'static str],
     known: &'static [(&'static str, Source)],
 }

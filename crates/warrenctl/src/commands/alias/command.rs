@@ -196,7 +196,8 @@ pub enum Command {
     /// Give the cluster another name.
     #[command(after_help = "Example: warrenctl set_cluster_name shop")]
     SetClusterName(Name),
-    /// Set the memory that messages may take on a node, until it is started again; 0 blocks all publishers.
+    /// Set the memory that messages may take on a node, until it is started again; 0 blocks all
+    /// publishers.
     #[command(after_help = "Example: warrenctl set_vm_memory_high_watermark absolute 2GiB")]
     SetVmMemoryHighWatermark(Watermark),
     /// Set the disk space that must be free on a node, until it is started again.
@@ -274,7 +275,7 @@ pub struct CloseAll {
     /// No more than so many; 0: any number.
     #[arg(long, default_value_t = 0)]
     pub(super) limit: usize,
-    /// What the clients are told.
+    /// The reason that the clients are given.
     pub(super) reason: String,
 }
 
@@ -298,15 +299,15 @@ pub struct Vhost {
 pub struct Columns {
     #[command(flatten)]
     pub(super) vhost: Vhost,
-    /// What to show.
+    /// The columns to show.
     #[arg(value_delimiter = ',')]
     pub(super) show: Vec<String>,
 }
 
-/// What to show.
+/// The columns to show.
 #[derive(Debug, Args)]
 pub struct AllColumns {
-    /// What to show.
+    /// The columns to show.
     #[arg(value_delimiter = ',')]
     pub(super) show: Vec<String>,
 }
@@ -386,14 +387,14 @@ pub struct SetPolicy {
     /// Of several that match the one with the greatest priority applies.
     #[arg(long, default_value_t = 0, allow_hyphen_values = true)]
     pub(super) priority: i64,
-    /// What it applies to.
+    /// The kind of object that it applies to.
     #[arg(long, default_value = "all")]
     pub(super) apply_to: String,
     /// Its name.
     pub(super) name: String,
     /// Regular expression over names.
     pub(super) pattern: String,
-    /// What it sets, in JSON.
+    /// Its definition, in JSON.
     #[arg(value_parser = parameter::json_value)]
     pub(super) definition: serde_json::Value,
 }
@@ -515,12 +516,12 @@ pub struct DeleteQueue {
     pub(super) if_unused: bool,
 }
 
-/// What to close.
+/// The connections to close.
 #[derive(Debug, Args)]
 pub struct Close {
     /// The connection, or the user.
     pub(super) name: String,
-    /// What the client is told.
+    /// The reason that the client is given.
     pub(super) reason: String,
 }
 
@@ -540,7 +541,7 @@ pub struct Import {
     pub(super) force: Force,
 }
 
-/// What is not read, since the command does nothing.
+/// Arguments that are ignored, since the command does nothing.
 #[derive(Debug, Args)]
 pub struct Unheard {
     /// As rabbitmqctl takes them.

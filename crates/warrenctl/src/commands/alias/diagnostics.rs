@@ -1,4 +1,4 @@
-//! What rabbitmqctl and rabbitmq-diagnostics have for whoever looks for a fault.
+//! The troubleshooting commands of rabbitmqctl and rabbitmq-diagnostics.
 
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
@@ -15,7 +15,7 @@ const CONNECT: Duration = Duration::from_secs(2);
 
 /// Prints all lists, each under the command that shows it alone.
 pub fn report(context: &Context, options: &Options) -> Result<(), Failure> {
-    // Whoever may not look is refused before anything is printed.
+    // A user who may not look is refused before anything is printed.
     let answer = context.client.get("/api/vhosts", &[])?;
     let vhosts = listing::rows(&answer, "/api/vhosts")?;
     let all = || AllColumns { show: Vec::new() };
@@ -87,7 +87,8 @@ pub fn check_ports(context: &Context) -> Result<(), Failure> {
     )))
 }
 
-/// Connects to a listener: at its own address, or, if it listens at any, at the host that was asked.
+/// Connects to a listener: at its own address, or, if it listens at any, at the host that was
+/// asked.
 fn reached(host: &str, listener: &Value) -> Result<SocketAddr, String> {
     let port = listener["port"]
         .as_u64()

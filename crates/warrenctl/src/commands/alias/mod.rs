@@ -1,6 +1,7 @@
 //! The common commands by rabbitmqctl's names, with its options and its columns, for hands and scripts that know them. None of them asks back, as there.
 //!
-//! What rabbitmqctl does through the node's Erlang cookie is done here as the user that `--user` names.
+//! Commands that rabbitmqctl runs through the node's Erlang cookie run here as the user that
+//! `--user` names.
 
 mod columns;
 mod command;
@@ -319,7 +320,7 @@ fn show(
         given.iter().map(String::as_str).collect()
     };
     let plain = context.format != Format::Json;
-    // What is sorted by need not be shown.
+    // The sort column need not be shown.
     let sort = context.sort.as_deref();
     let mut fetched = columns.clone();
     fetched.extend(sort.map(output::sorted_by));
@@ -338,7 +339,7 @@ fn instead(how: &str) -> Result<(), Failure> {
 fn authenticate(context: &Context, login: &Login) -> Result<(), Failure> {
     let client = context.client.as_user(&login.name, &login.secret()?);
     match client.get("/api/whoami", &[]) {
-        // Whoever may not use the API has logged in all the same, or would not be told that.
+        // A user who may not use the API has logged in all the same, or would not be told that.
         Err(Failure::NoPermission(text)) if text.contains("Not management user") => {}
         Err(Failure::Login { .. }) => {
             // The node tells nobody which of the two is wrong, but administrators may look.

@@ -11,7 +11,7 @@ use super::Command;
 use crate::cli::Format;
 use crate::failure::Failure;
 
-/// What rabbitmqctl's commands take besides.
+/// The extra options of rabbitmqctl's commands.
 #[derive(Debug, Default, Args)]
 pub struct Options {
     /// How to print lists: json, csv, table (divided by tabs) or pretty_table.
@@ -38,7 +38,7 @@ pub struct Options {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "snake_case")]
 enum Formatter {
-    /// What is shown, as JSON.
+    /// The output, as JSON.
     Json,
     /// Comma-separated values.
     Csv,
@@ -65,7 +65,7 @@ fn names() -> Vec<String> {
     names.collect()
 }
 
-/// What the command line says of them.
+/// These options as the command line gives them.
 pub fn of(matches: &clap::ArgMatches) -> Result<Options, clap::Error> {
     let before = Options::from_arg_matches(matches)?;
     match matches.subcommand() {

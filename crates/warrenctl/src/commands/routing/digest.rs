@@ -25,7 +25,7 @@ pub struct Options {
     wait: u64,
 }
 
-/// What one round of questions says.
+/// The verdict of one round of questions.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// All nodes are at the same index, and agree.
@@ -98,7 +98,7 @@ fn ask(client: &Client, member: &Value, spent: Duration) -> Value {
     }
 }
 
-/// What the nodes' rows say: each has `node`, `applied_index` and `digest`.
+/// Judges the nodes' rows: each has `node`, `applied_index` and `digest`.
 pub fn judge(rows: &[Value]) -> Verdict {
     for (position, row) in rows.iter().enumerate() {
         let twin = rows.iter().skip(position + 1).find(|other| {
@@ -135,7 +135,7 @@ pub fn judge(rows: &[Value]) -> Verdict {
     }
 }
 
-/// What comes of it, after so many seconds.
+/// The command's result, after so many seconds.
 pub fn conclude(verdict: Verdict, waited_seconds: u64) -> Result<(), Failure> {
     match verdict {
         Verdict::Equal => Ok(()),

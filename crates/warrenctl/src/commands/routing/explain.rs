@@ -51,7 +51,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
             "{what}; `warrenctl exchange list --vhost {}` shows those that there are",
             options.vhost
         ))),
-        // What else is refused is the answer to what was asked.
+        // Any other refusal is the answer to what was asked.
         Some(_) | None => Ok(()),
     }
 }

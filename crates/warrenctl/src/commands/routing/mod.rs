@@ -14,7 +14,7 @@ use crate::failure::Failure;
 /// Between two looks at nodes that are not at the same applied index.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What can be done with the routing table.
+/// The verbs for the routing table.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Compare the digest of the routing table over all nodes at equal applied index.
