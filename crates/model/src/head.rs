@@ -26,6 +26,8 @@ impl Flags {
     pub const EXCHANGE_DELAY: Self = Self(1 << 3);
     /// The header [`DELIVERY_DELAY`] counts.
     pub const DELIVERY_DELAY: Self = Self(1 << 4);
+    /// A dead-letter routing key has replaced all keys: the header `CC` is only shown.
+    pub const KEYS_REPLACED: Self = Self(1 << 5);
 
     /// The flags of the record at the start of these bytes.
     #[inline]

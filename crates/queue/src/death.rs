@@ -60,7 +60,11 @@ impl Death<'_> {
                 || (is_among(FIRST) && !died_before)
                 || (name == b"BCC" && !keeps_blind)
         });
-        let deaths = self.history(&history, &message, &properties)?;
+        let is_replaced = flags.has(Flags::KEYS_REPLACED);
+        let copies = texts(before, "CC").filter(|_| !is_replaced);
+        let open_keys: Vec<_> = std::iter::once(message.routing_key).chain(copies).collect();
+        let first = || self.entry(message.exchange, &open_keys, &properties);
+        let deaths = self.history(&history, first)?;
         headers.put_value(
             HISTORY.as_bytes(),
             &Value::Array(Array::parse(&deaths).ok()?),
@@ -71,7 +75,7 @@ impl Death<'_> {
         self.summarize(LAST, message.exchange, &mut headers);
         let keys: Vec<Vec<u8>> = match &to.routing_key {
             Some(key) => vec![key.clone()],
-            None => (open_keys(&message, before).chain(texts(before, "BCC")))
+            None => (open_keys.into_iter().chain(texts(before, "BCC")))
                 .map(<[u8]>::to_vec)
                 .collect(),
         };
@@ -96,6 +100,9 @@ impl Death<'_> {
         if keeps_blind {
             Flags::BLIND_COPIES.set_in(&mut record);
         }
+        if is_replaced || to.routing_key.is_some() {
+            Flags::KEYS_REPLACED.set_in(&mut record);
+        }
         let barred = self.barred(&history);
         Some(Letter {
             record,
@@ -104,12 +111,11 @@ impl Death<'_> {
         })
     }
 
-    /// The elements of the header `x-death`.
+    /// The elements of the header `x-death`. `first` makes the entry for a first death of this kind.
     fn history(
         &self,
         before: &[Table<'_>],
-        message: &Message<'_>,
-        properties: &Properties<'_>,
+        first: impl FnOnce() -> Option<TableBuilder>,
     ) -> Option<Vec<u8>> {
         let is_again = |entry: &&Table<'_>| {
             text(**entry, "queue") == self.queue.as_bytes()
@@ -117,7 +123,7 @@ impl Death<'_> {
         };
         let latest = match before.iter().find(is_again) {
             Some(entry) => counted_once_more(entry),
-            None => self.entry(message, properties)?,
+            None => first()?,
         };
         let others = before.iter().filter(|entry| !is_again(entry)).copied();
         Some(encoded(
@@ -127,7 +133,13 @@ impl Death<'_> {
         ))
     }
 
-    fn entry(&self, message: &Message<'_>, properties: &Properties<'_>) -> Option<TableBuilder> {
+    /// `open_keys` are those that consumers may know: all but the keys of `BCC`.
+    fn entry(
+        &self,
+        exchange: &[u8],
+        open_keys: &[&[u8]],
+        properties: &Properties<'_>,
+    ) -> Option<TableBuilder> {
         let mut entry = TableBuilder::with_capacity(HEADER_BYTES);
         if let Some(expiration) = properties.expiration {
             entry.put_value(
@@ -135,14 +147,13 @@ impl Death<'_> {
                 &Value::LongStr(expiration.as_bytes()),
             );
         }
-        let keys =
-            encoded(open_keys(message, properties.headers.unwrap_or_default()).map(Value::LongStr));
+        let keys = encoded(open_keys.iter().copied().map(Value::LongStr));
         entry
             .put_value(b"count", &Value::I64(1))
             .put_value(b"reason", &Value::LongStr(self.reason.name().as_bytes()))
             .put_value(b"queue", &Value::LongStr(self.queue.as_bytes()))
             .put_value(b"time", &Value::Timestamp(self.time_s))
-            .put_value(b"exchange", &Value::LongStr(message.exchange))
+            .put_value(b"exchange", &Value::LongStr(exchange))
             .put_value(b"routing-keys", &Value::Array(Array::parse(&keys).ok()?));
         Some(entry)
     }
@@ -213,11 +224,6 @@ fn encoded<'a>(elements: impl Iterator<Item = Value<'a>>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES);
     elements.for_each(|element| element.encode(&mut bytes));
     bytes
-}
-
-/// The routing keys that consumers may know: all but those of `BCC`.
-fn open_keys<'a>(message: &Message<'a>, headers: Table<'a>) -> impl Iterator<Item = &'a [u8]> {
-    std::iter::once(message.routing_key).chain(texts(headers, "CC"))
 }
 
 fn entries(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
@@ -341,6 +347,9 @@ mod tests {
         );
         assert_eq!(by_own.keys, [&b"k"[..], b"c", b"secret"]);
         assert_eq!(by_new.keys, [b"n"]);
+        let again = |letter: &Letter| die(&letter.record, "b", Reason::Rejected, None);
+        assert_eq!(again(&by_own).keys, by_own.keys);
+        assert_eq!(again(&again(&by_new)).keys, [b"n"]);
         for record in [record, by_own.record, by_new.record] {
             let shown = presented(&record, None).unwrap_or(record.into());
             assert!(!shown.windows(6).any(|part| part == b"secret"));

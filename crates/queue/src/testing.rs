@@ -31,6 +31,8 @@ pub(crate) struct Draft {
     pub(crate) priority: Option<u8>,
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) headers: OwnedTable,
+    /// Beside those that follow from the headers.
+    pub(crate) flags: Flags,
 }
 
 pub(crate) fn plain(number: u64) -> Draft {
@@ -87,7 +89,7 @@ impl Draft {
             persistent: true,
         };
         message.append(&mut record);
-        Flags::of_publish(headers, true).set_in(&mut record);
+        (Flags::of_publish(headers, true) | self.flags).set_in(&mut record);
         record
     }
 }

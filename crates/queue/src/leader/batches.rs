@@ -228,7 +228,7 @@ impl Leader {
                 let admission = served
                     .queue
                     .admit(&batch.block[item.offset as usize..][..item.len as usize]);
-                if admission != Admission::Taken {
+                if !admission.is_confirmed() {
                     verdict.is_by_limit = true;
                     verdict.refused.push(n);
                     verdict

@@ -6,7 +6,7 @@
 use super::{Context, Queue, Record, Seen, Service};
 use crate::mark::{Mark, Reason};
 use bytes::Bytes;
-use warren_model::head::Head;
+use warren_model::head::{Flags, Head};
 use warren_model::rules::{Overflow, Strategy};
 
 /// A queue's answer to a publish.
@@ -16,6 +16,17 @@ pub(crate) enum Admission {
     Refused,
     /// Refused, and taken in all the same: to die.
     Doomed,
+    /// A dead letter that is taken in to die again. If it were refused, its sender would try for
+    /// ever, and each try would leave a copy.
+    PassedOn,
+}
+
+impl Admission {
+    /// Whether the sender is told that the queue has the message.
+    #[inline]
+    pub(crate) fn is_confirmed(self) -> bool {
+        matches!(self, Self::Taken | Self::PassedOn)
+    }
 }
 
 impl Queue {
@@ -41,7 +52,11 @@ impl Queue {
             replicated.doomed.insert(position);
             self.die(position, Reason::Maxlen, true);
         }
-        Admission::Doomed
+        if Flags::of(record).has(Flags::DEAD_LETTER) {
+            Admission::PassedOn
+        } else {
+            Admission::Doomed
+        }
     }
 
     #[inline]
@@ -93,13 +108,13 @@ impl Queue {
         match admission {
             Admission::Taken => self.arrive(position, &record, context),
             Admission::Refused => {}
-            Admission::Doomed => {
+            Admission::Doomed | Admission::PassedOn => {
                 self.next += 1;
                 self.records.push(position, &record);
                 self.die(position, Reason::Maxlen, true);
             }
         }
-        admission == Admission::Taken
+        admission.is_confirmed()
     }
 
     /// A message arrives. Call [`Queue::seal`] when all of its block's are in.

@@ -125,6 +125,23 @@ fn a_refusal_is_exact_and_outlives_its_leader() {
 }
 
 #[test]
+fn a_dead_letter_that_a_full_queue_passes_on_is_confirmed() {
+    for mut rig in Rig::both(&Rules {
+        length_max: Some(1),
+        overflow: Overflow::RejectPublishDlx,
+        ..with_exchange()
+    }) {
+        let mut letter = plain(3);
+        letter.flags = warren_model::head::Flags::DEAD_LETTER;
+        assert_eq!(rig.publish([plain(1), plain(2), letter]), Some(vec![1]));
+        assert_eq!(
+            (rig.forward(Fate::Taken), rig.ready()),
+            (vec![(2, Reason::Maxlen), (3, Reason::Maxlen)], vec![1])
+        );
+    }
+}
+
+#[test]
 fn dead_letters_stay_until_their_targets_have_them_and_keep_their_order() {
     let mut rig = Rig::replicated(with_exchange());
     rig.publish([1, 2, 3].map(plain));
