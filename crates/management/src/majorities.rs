@@ -46,7 +46,7 @@ pub(crate) async fn critical(
         let is_here = |shard: &ShardId| table.placed_on(node.id()).any(|(s, _)| s == *shard);
         let stuck = in_need.without_leader.into_iter().filter(is_here);
         let at_risk = placed.chain(stuck).chain(in_need.needing);
-        (at_risk.collect(), access.known_vhosts(&table))
+        (at_risk.collect(), access.vhosts(&table, None))
     };
     if !is_needed && at_risk.is_empty() {
         return Ok(ok());
@@ -66,7 +66,7 @@ pub(crate) async fn critical(
 
 /// Whether the quorum queues have leaders that answer: those of a virtual host or of all, all of
 /// them or those whose names fit a regular expression. Any caller learns how it is, as in RabbitMQ,
-/// and the names only of queues in virtual hosts that it may know of.
+/// and the names only of queues in virtual hosts that it may enter.
 pub(crate) async fn leaders(
     State(node): Shared,
     Extension(access): Extension<Access>,
@@ -88,7 +88,7 @@ pub(crate) async fn leaders(
         let is_led = |leader: Option<NodeId>| leader.is_some_and(|id| observed.has_answered(id));
         let without = shards.filter(|(leader, _)| !is_led(*leader));
         let without = without.map(|(_, shard)| shard).collect();
-        (without, vhosts, access.known_vhosts(&table))
+        (without, vhosts, access.vhosts(&table, None))
     };
     let is_meant = |queue: &QueueView<'_>| queue.kind == "quorum" && pattern.is_match(queue.name);
     let mut queues = queues_in(&node, &vhosts, &without, is_meant).await;

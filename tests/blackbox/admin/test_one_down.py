@@ -92,6 +92,14 @@ def test_gets_with_one_node_dead(lost):
     assert not wrong, wrong
 
 
+def test_a_monitor_is_not_told_of_queues_where_it_may_not_enter(lost):
+    assert lost[0].put("users/watcher", {"password": "p", "tags": "monitoring"}) in (201, 204)
+    path = "health/checks/node-is-quorum-critical"
+    answers = [lost[0].get(path), lost[0].ask("GET", path, user="watcher", password="p")]
+    lost[0].delete("users/watcher")
+    assert [(answer.status, bool(answer.json["queues"])) for answer in answers] == [(503, True), (503, False)]
+
+
 def test_changes_with_one_node_dead(lost):
     wrong = []
     for method, path, body, expected in CHANGES:

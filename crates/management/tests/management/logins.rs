@@ -68,6 +68,18 @@ async fn a_right_password_gets_in_whatever_else_comes_from_its_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_known_login_does_not_wait_behind_guesses_at_other_names() {
+    let api = guarded(5).await;
+    assert_eq!(status(&api, "someone", "right").await, 200);
+    let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
+    let guess = |n: u8| async move { access.authenticate(&[b'a' + n], b"wrong", peer).await };
+    let mut flood = std::pin::pin!(join_all((0..20).map(guess)));
+    assert!(futures::poll!(&mut flood).is_pending());
+    let known = access.authenticate(b"someone", b"right", peer);
+    assert_eq!(futures::FutureExt::now_or_never(known), Some(Ok(())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_takes_as_long_whether_there_is_a_user_or_not() {
     let api = guarded(0).await;
     let without = json!({"password_hash": "", "tags": "management"});

@@ -46,6 +46,9 @@ async fn a_login_ends_by_logout_by_time_and_with_its_password() {
     assert_eq!(status(&other).await, 200);
     manager(&guest, "new").await;
     assert_eq!(status(&other).await, 401);
+    let last = with_token(&guest.user("m", "new"), "").await;
+    assert_eq!(guest.delete("users/m").await, 204);
+    assert_eq!(status(&last).await, 401);
 }
 
 #[tokio::test(flavor = "multi_thread")]

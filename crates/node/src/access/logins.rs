@@ -9,8 +9,9 @@
 //!   is refused unseen.
 //! - Guessing is slow: it takes turns at those places, behind everybody with fewer wrong logins of
 //!   late ([`crate::access::wrong_logins`]), and wrong passwords beyond so many a minute are
-//!   answered [`LATE`]. Where those come from, the places are the only way in, also for logins that
-//!   are remembered: else whoever gets no answer at once could try the next.
+//!   answered [`LATE`]. For a user with so many, the places are the only way in, also for logins
+//!   that are remembered: else a guesser who gets no answer at once could try the next. Guesses at
+//!   other names hold no remembered login up, even from its own address.
 //! - Neither what is answered nor when tells whether there is a user: where there is no password to
 //!   check, as much work is done for nothing.
 //! - Logins are remembered for a short time, since HTTP's basic authentication sends the password
@@ -201,7 +202,7 @@ impl AccessControl<'_> {
         }
         let entry = logins.entry(user, password, expected.hash());
         let source = logins.wrong_of_late.source(user, peer);
-        if !self.has_many_wrong(source, now) && logins.right.has(&entry, now) {
+        if !self.has_many_wrong(source.user_alone(), now) && logins.right.has(&entry, now) {
             return Begun::Done(Ok(()));
         }
         Begun::Check(Check {

@@ -85,20 +85,17 @@ impl WrongLogins {
 }
 
 impl Source {
+    /// The same user, from anywhere.
+    pub(crate) fn user_alone(self) -> Self {
+        Self {
+            address: None,
+            ..self
+        }
+    }
+
     /// The address alone, the user alone, and both.
     fn parts(self) -> [Self; 3] {
-        let (address, user) = (self.address, self.user);
-        [
-            Self {
-                address,
-                user: None,
-            },
-            Self {
-                address: None,
-                user,
-            },
-            self,
-        ]
+        [Self { user: None, ..self }, self.user_alone(), self]
     }
 }
 
