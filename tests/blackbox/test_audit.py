@@ -112,6 +112,19 @@ def test_what_permissions_refuse(cluster):
     assert recorded(cluster, event="login", user="tagless", outcome="refused")["reason"] == "Not management user"
 
 
+def test_a_move_that_fails_midway(cluster):
+    with Connection(cluster.amqp(1)) as connection:
+        ch = connection.channel()
+        ch.confirm_select()
+        ch.queue_declare("source")
+        ch.queue_declare("small", arguments={"x-max-length": 2, "x-overflow": "reject-publish"})
+        for _ in range(3):
+            ch.publish_confirmed("", "source", b"m")
+    with pytest.raises(ApiError, match="full"):
+        cluster.api(1).post("queues", "/", "source", "move", body={"queue": "small"})
+    assert recorded(cluster, action="message.move", object="source")["detail"] == "2 messages"
+
+
 def test_who_closes_a_connection(cluster):
     """With the connection that it was, and the reason that its client was told."""
     api = cluster.api(1)

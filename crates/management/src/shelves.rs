@@ -3,7 +3,8 @@
 //!
 //! Each takes AMQP's permissions: `read` on the queue, `configure` to pause it, and for a message
 //! that goes to another queue what a publish by that queue's name takes. A request works for
-//! [`WORK_MAX`] at most, and says `more` if it has not come to the end.
+//! [`WORK_MAX`] at most, and says `more` if it has not come to the end: then its answer's `from`, as
+//! the query parameter of the next request, makes that go on there.
 
 use crate::access::Login;
 use crate::amqp::Got;
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 use warren_model::QueueRef;
 use warren_model::head::Flags;
 use warren_model::message::Message;
-use warren_node::shelves::{self, ShelfError, Walk};
+use warren_node::shelves::{self, Bookmark, ShelfError, Walk};
 use warren_node::{Node, audit};
 use warren_protocol::Properties;
 use warren_queue::calls::{Found, Shelf};
@@ -63,7 +64,20 @@ struct Work {
     walk: Walk,
     until: Instant,
     messages: u64,
-    more: bool,
+    /// The place from which the next request is to go on, if the time is over.
+    from: Option<String>,
+    /// Its name in the audit log, once it changes anything.
+    action: Option<&'static str>,
+}
+
+/// Work that has failed, or whose client has left, may have changed the queue all the same.
+impl Drop for Work {
+    fn drop(&mut self) {
+        if let Some(action) = self.action {
+            let detail = format!("{} messages", self.messages);
+            audit::queue_changed(&self.login.who(), action, &self.vhost, &self.name, &detail);
+        }
+    }
 }
 
 impl Work {
@@ -72,29 +86,42 @@ impl Work {
         login: Login,
         (vhost, name): (String, String),
         shelf: Option<Extension<Shelf>>,
+        parameters: &Parameters,
     ) -> Result<Self, Error> {
+        let from = parameters
+            .get("from")
+            .map_or(Some(Bookmark::START), Bookmark::parse)
+            .ok_or_else(|| Error::bad_request("from must be that of an earlier answer"))?;
         let queue = shelves::find(&node, &login.who(), &vhost, &name, false)?;
         Ok(Self {
-            walk: Walk::new(&node, queue, shelf.map_or(Shelf::Ready, |shelf| shelf.0)),
+            walk: Walk::new(
+                &node,
+                queue,
+                shelf.map_or(Shelf::Ready, |shelf| shelf.0),
+                from,
+            ),
             node,
             login,
             vhost,
             name,
             until: Instant::now() + WORK_MAX,
             messages: 0,
-            more: false,
+            from: None,
+            action: None,
         })
     }
 
     /// The next messages, until `limit` are dealt with, none is left, or the time is over.
     async fn next(&mut self, limit: Option<u64>) -> Result<Option<Vec<Found>>, Error> {
         let left = limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.messages));
+        let before = self.walk.bookmark();
         let found = self
             .walk
             .next(u32::try_from(left).unwrap_or(u32::MAX))
             .await?;
-        self.more = !found.is_empty() && Instant::now() >= self.until;
-        Ok(Some(found).filter(|found| !found.is_empty() && !self.more))
+        let is_left = !found.is_empty() && Instant::now() >= self.until;
+        self.from = before.text().filter(|_| is_left);
+        Ok(Some(found).filter(|found| !found.is_empty() && self.from.is_none()))
     }
 
     /// A queue that the user may send messages to. None if there is none of that name.
@@ -119,12 +146,12 @@ impl Work {
         }))
     }
 
-    fn end(self, action: Option<&str>) -> Json<Value> {
-        if let Some(action) = action {
-            let detail = format!("{} messages", self.messages);
-            audit::queue_changed(&self.login.who(), action, &self.vhost, &self.name, &detail);
+    fn end(self) -> Json<Value> {
+        let mut answer = json!({"messages": self.messages, "more": self.from.is_some()});
+        if let Some(from) = &self.from {
+            answer["from"] = json!(from);
         }
-        Json(json!({"messages": self.messages, "more": self.more}))
+        Json(answer)
     }
 }
 
@@ -160,7 +187,7 @@ pub(crate) async fn look(
     Names(names): Names<(String, String)>,
     parameters: Parameters,
 ) -> Result<Json<Value>, Error> {
-    let mut work = Work::begin(node, login, names, shelf)?;
+    let mut work = Work::begin(node, login, names, shelf, &parameters)?;
     let up_to = |name, max: u32| {
         let given = parameters
             .get(name)
@@ -213,9 +240,16 @@ pub(crate) async fn unpark(
     method: Method,
     Extension(login): Extension<Login>,
     Names(names): Names<(String, String)>,
+    parameters: Parameters,
 ) -> Result<Json<Value>, Error> {
-    let mut work = Work::begin(node, login, names, Some(Extension(Shelf::Parked)))?;
+    let shelf = Some(Extension(Shelf::Parked));
+    let mut work = Work::begin(node, login, names, shelf, &parameters)?;
     let deletes = method == Method::DELETE;
+    work.action = Some(if deletes {
+        "parked.delete"
+    } else {
+        "parked.return"
+    });
     while let Some(found) = work.next(None).await? {
         let positions = found.iter().map(|found| found.cursor.position).collect();
         work.messages += if deletes {
@@ -224,11 +258,7 @@ pub(crate) async fn unpark(
             work.walk.unpark(positions).await?
         };
     }
-    Ok(work.end(Some(if deletes {
-        "parked.delete"
-    } else {
-        "parked.return"
-    })))
+    Ok(work.end())
 }
 
 /// Moves messages to another queue.
@@ -237,21 +267,24 @@ pub(crate) async fn move_to(
     Extension(login): Extension<Login>,
     shelf: Option<Extension<Shelf>>,
     Names(names): Names<(String, String)>,
+    parameters: Parameters,
     body: Body,
 ) -> Result<Json<Value>, Error> {
-    let mut work = Work::begin(node, login, names, shelf)?;
+    let mut work = Work::begin(node, login, names, shelf, &parameters)?;
     let (name, limit) = (body.text("queue")?, number(&body, "count")?);
     let target = work
         .target(name)?
         .ok_or_else(|| queues::none(&work.vhost, name))?;
+    work.action = Some("message.move");
     while let Some(found) = work.next(limit).await? {
-        work.messages += found.len() as u64;
         let parcels = found
             .iter()
             .filter_map(|f| Some((f.cursor.position, resent(&f.record, None)?, target)));
-        work.walk.carry(parcels.collect()).await?;
+        work.walk
+            .carry(parcels.collect(), &mut work.messages)
+            .await?;
     }
-    Ok(work.end(Some("message.move")))
+    Ok(work.end())
 }
 
 /// A record for another queue: as a consumer would get it, so that it is not delayed again, and as
@@ -263,8 +296,10 @@ fn resent(record: &[u8], origin: Option<Origin<'_>>) -> Option<Bytes> {
         (message.exchange, message.routing_key) = (origin.exchange, origin.routing_key);
     }
     message.append(&mut resent);
-    if Flags::of(record).has(Flags::DEAD_LETTER) {
-        Flags::DEAD_LETTER.set_in(&mut resent);
+    for flag in [Flags::DEAD_LETTER, Flags::KEYS_REPLACED] {
+        if Flags::of(record).has(flag) {
+            flag.set_in(&mut resent);
+        }
     }
     Some(resent.into())
 }
@@ -274,6 +309,8 @@ struct Filter {
     reason: Option<String>,
     age_ms: std::ops::RangeInclusive<u64>,
     headers: Map<String, Value>,
+    /// Also messages whose history Warren did not write. A publisher can name any queue in it.
+    foreign: bool,
 }
 
 impl Filter {
@@ -294,11 +331,15 @@ impl Filter {
             age_ms: number(body, "min_age_ms")?.unwrap_or(0)
                 ..=number(body, "max_age_ms")?.unwrap_or(u64::MAX),
             headers: headers.ok_or_else(|| Error::bad_request("headers must be an object"))?,
+            foreign: body.flag("foreign")?,
         })
     }
 
     /// Where a message came from, if it is a dead letter that is to go there.
     fn origin<'a>(&self, found: &'a Found) -> Option<Origin<'a>> {
+        if !self.foreign && !Flags::of(&found.record).has(Flags::DEAD_LETTER) {
+            return None;
+        }
         let headers = Properties::parse(Message::read(&found.record, 0).ok()?.properties)
             .ok()?
             .headers?;
@@ -324,10 +365,12 @@ pub(crate) async fn return_home(
     State(node): Shared,
     Extension(login): Extension<Login>,
     Names(names): Names<(String, String)>,
+    parameters: Parameters,
     body: Body,
 ) -> Result<Json<Value>, Error> {
-    let mut work = Work::begin(node, login, names, None)?;
+    let mut work = Work::begin(node, login, names, None, &parameters)?;
     let (filter, is_dry) = (Filter::of(&body)?, body.flag("dry_run")?);
+    work.action = (!is_dry).then_some("message.return");
     let mut homes: BTreeMap<String, (Option<QueueRef>, u64)> = BTreeMap::new();
     while let Some(found) = work.next(None).await? {
         let mut parcels = Vec::new();
@@ -345,12 +388,13 @@ pub(crate) async fn return_home(
                 ))
             }));
         }
-        work.messages += parcels.len() as u64;
-        if !is_dry && !parcels.is_empty() {
-            work.walk.carry(parcels).await?;
+        if is_dry {
+            work.messages += parcels.len() as u64;
+        } else if !parcels.is_empty() {
+            work.walk.carry(parcels, &mut work.messages).await?;
         }
     }
-    let mut answer = work.end((!is_dry).then_some("message.return"));
+    let mut answer = work.end();
     for (field, is_there) in [("queues", true), ("missing", false)] {
         let homes = homes
             .iter()

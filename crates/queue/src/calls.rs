@@ -383,8 +383,8 @@ pub enum Shelf {
 /// A message's place in the order of its shelf.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Cursor {
-    pub(crate) rank: i16,
-    pub(crate) due_ms: u64,
+    pub rank: i16,
+    pub due_ms: u64,
     pub position: u64,
 }
 

@@ -52,6 +52,9 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
             .map(|name| json!({"$ref": format!("#/components/parameters/{name}")}))
             .collect();
     }
+    if let Answer::One("Moved") = operation.answer {
+        return vec![text("from", "Goes on where an answer with `more` ended")];
+    }
     match (operation.method, operation.path) {
         ("delete", "/api/queues/{vhost}/{queue}") => vec![
             flag("if-empty", "Only if it has no messages"),
@@ -426,7 +429,7 @@ fn sent() -> Map<String, Value> {
                 &[],
                 json!({
                     "reason": one_of(&["rejected", "expired", "maxlen", "delivery_limit"]), "headers": {"type": "object"}, "dry_run": {"type": "boolean"},
-                    "min_age_ms": {"type": "integer", "minimum": 0}, "max_age_ms": {"type": "integer", "minimum": 0},
+                    "foreign": {"type": "boolean"}, "min_age_ms": {"type": "integer", "minimum": 0}, "max_age_ms": {"type": "integer", "minimum": 0},
                 }),
             ),
         ),

@@ -20,6 +20,7 @@ mod parameters;
 mod policies;
 mod publishing;
 mod rights;
+mod shelves;
 mod transfer;
 mod vhost_details;
 mod wire;

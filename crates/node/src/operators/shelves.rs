@@ -75,26 +75,64 @@ pub async fn pause(node: &Arc<Node>, queue: QueueRef, paused: bool) -> Result<()
         .map(drop)
 }
 
-/// A walk along the messages that were on a shelf as it began, in their order.
-pub struct Walk {
-    node: Arc<Node>,
-    queue: QueueRef,
-    shelf: Shelf,
+/// The place that a [`Walk`] has come to, from which a later request can go on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Bookmark {
     behind: Option<Cursor>,
     /// Messages from this position on came later.
     end: Option<u64>,
 }
 
+impl Bookmark {
+    /// Before the first message.
+    pub const START: Self = Self {
+        behind: None,
+        end: None,
+    };
+
+    /// Reads the form that [`Bookmark::text`] writes.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.splitn(4, '_');
+        let behind = Cursor {
+            rank: numbers.next()?.parse().ok()?,
+            due_ms: numbers.next()?.parse().ok()?,
+            position: numbers.next()?.parse().ok()?,
+        };
+        Some(Self {
+            behind: Some(behind),
+            end: Some(numbers.next()?.parse().ok()?),
+        })
+    }
+
+    /// The form for a URL. None at the start.
+    pub fn text(&self) -> Option<String> {
+        let (at, end) = self.behind.zip(self.end)?;
+        Some(format!("{}_{}_{}_{end}", at.rank, at.due_ms, at.position))
+    }
+}
+
+/// A walk along the messages that were on a shelf as it began, in their order.
+pub struct Walk {
+    node: Arc<Node>,
+    queue: QueueRef,
+    shelf: Shelf,
+    at: Bookmark,
+}
+
 impl Walk {
-    /// A walk that has not begun yet.
-    pub fn new(node: &Arc<Node>, queue: QueueRef, shelf: Shelf) -> Self {
+    /// A walk that goes on from a bookmark.
+    pub fn new(node: &Arc<Node>, queue: QueueRef, shelf: Shelf, at: Bookmark) -> Self {
         Self {
             node: node.clone(),
             queue,
             shelf,
-            behind: None,
-            end: None,
+            at,
         }
+    }
+
+    /// The place behind the messages that it has given so far.
+    pub fn bookmark(&self) -> Bookmark {
+        self.at
     }
 
     /// Copies of the next messages, `count` at most. None are left if it is empty.
@@ -102,18 +140,18 @@ impl Walk {
     /// # Errors
     /// See [`ShelfError`].
     pub async fn next(&mut self, count: u32) -> Result<Vec<Found>, ShelfError> {
-        let (shelf, behind, before) = (self.shelf, self.behind, self.end.unwrap_or(u64::MAX));
+        let Bookmark { behind, end } = self.at;
         let look = Operation::Look {
-            shelf,
+            shelf: self.shelf,
             behind,
-            before,
+            before: end.unwrap_or(u64::MAX),
             count,
         };
         let Answer::Found { messages, next } = operate(&self.node, self.queue, look).await? else {
             return Err(ShelfError::Unanswered);
         };
-        self.end.get_or_insert(next);
-        self.behind = messages.last().map(|found| found.cursor).or(behind);
+        self.at.end.get_or_insert(next);
+        self.at.behind = messages.last().map(|found| found.cursor).or(behind);
         Ok(messages)
     }
 
@@ -137,11 +175,16 @@ impl Walk {
         self.counted(Operation::Unpark { positions }).await
     }
 
-    /// Moves messages, each given by position, record and target.
+    /// Moves messages, each given by position, record and target. Adds those that their targets
+    /// have taken to `moved`, also if others are not.
     ///
     /// # Errors
     /// See [`ShelfError`].
-    pub async fn carry(&self, messages: Vec<(u64, Bytes, QueueRef)>) -> Result<(), ShelfError> {
+    pub async fn carry(
+        &self,
+        messages: Vec<(u64, Bytes, QueueRef)>,
+        moved: &mut u64,
+    ) -> Result<(), ShelfError> {
         let (report, mut fates) = mpsc::unbounded_channel();
         let courier = Courier::start(self.node.clone(), move |fates| drop(report.send(fates)));
         let count = messages.len();
@@ -159,6 +202,7 @@ impl Walk {
         let taken = all.into_iter().filter(|(_, fate)| *fate == Fate::Taken);
         let taken: Vec<u64> = taken.map(|(position, _)| position).collect();
         let is_whole = taken.len() == count;
+        *moved += taken.len() as u64;
         self.remove(taken).await?;
         is_whole.then_some(()).ok_or(ShelfError::NotTaken)
     }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::listing::InVhost;
 use super::{Context, arguments};
-use crate::client::Method;
+use crate::client::{Method, Request};
 use crate::failure::Failure;
 use crate::output;
 
@@ -79,6 +79,9 @@ pub struct Return {
     /// Only those with this header; may be repeated.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = arguments::pair)]
     headers: Vec<(String, Value)>,
+    /// Also those whose x-death another broker or a publisher wrote, which may name any queue.
+    #[arg(long)]
+    foreign: bool,
     /// Say how many would go where, and move none.
     #[arg(long)]
     dry_run: bool,
@@ -127,14 +130,14 @@ pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
         post(
             context,
             &path(queue, "parked/move"),
-            &json!({"queue": target}),
+            json!({"queue": target}),
             "moved",
         )
     } else if options.back {
         post(
             context,
             &path(queue, "parked/return"),
-            &json!({}),
+            json!({}),
             "returned",
         )
     } else if options.delete {
@@ -142,13 +145,8 @@ pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
             "Delete the parked messages of queue '{}' in vhost '{}'",
             queue.name, queue.vhost
         ))?;
-        report(
-            context,
-            &context
-                .client
-                .send(Method::Delete, &path(queue, "parked"), None)?,
-            "deleted",
-        )
+        let deleted = whole(context, Method::Delete, &path(queue, "parked"), None)?;
+        report(context, &deleted, "deleted")
     } else {
         show(context, &options.shown, "parked", &COLUMNS)
     }
@@ -157,7 +155,7 @@ pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
 /// Moves ready messages.
 pub fn move_to(context: &Context, options: &Move) -> Result<(), Failure> {
     let body = json!({"queue": options.target, "count": options.count});
-    post(context, &path(&options.queue, "move"), &body, "moved")
+    post(context, &path(&options.queue, "move"), body, "moved")
 }
 
 /// Sends dead letters home.
@@ -168,6 +166,7 @@ pub fn return_home(context: &Context, options: &Return) -> Result<(), Failure> {
         "min_age_ms": ms(options.older_than),
         "max_age_ms": ms(options.newer_than),
         "headers": arguments::object(&options.headers),
+        "foreign": options.foreign,
         "dry_run": options.dry_run,
     });
     let done = if options.dry_run {
@@ -175,15 +174,52 @@ pub fn return_home(context: &Context, options: &Return) -> Result<(), Failure> {
     } else {
         "returned"
     };
-    post(context, &path(&options.queue, "return"), &body, done)
+    post(context, &path(&options.queue, "return"), body, done)
 }
 
-fn post(context: &Context, path: &str, body: &Value, done: &str) -> Result<(), Failure> {
-    report(
-        context,
-        &context.client.send(Method::Post, path, Some(body))?,
-        done,
-    )
+fn post(context: &Context, path: &str, body: Value, done: &str) -> Result<(), Failure> {
+    let answer = whole(context, Method::Post, path, Some(body))?;
+    report(context, &answer, done)
+}
+
+fn whole(
+    context: &Context,
+    method: Method,
+    path: &str,
+    body: Option<Value>,
+) -> Result<Value, Failure> {
+    to_the_end(body, |query, body| {
+        context.client.send_with(&Request {
+            query,
+            body,
+            ..Request::of(method, path)
+        })
+    })
+}
+
+/// Repeats a request from where its time ran out, and adds up the answers.
+fn to_the_end(
+    mut body: Option<Value>,
+    mut send: impl FnMut(&[(&str, &str)], Option<&Value>) -> Result<Value, Failure>,
+) -> Result<Value, Failure> {
+    let number = |value: &Value| value.as_u64().unwrap_or(0);
+    let limit = body.as_ref().and_then(|body| body["count"].as_u64());
+    let mut sum = send(&[], body.as_ref())?;
+    while let Some(from) = sum["from"].as_str() {
+        let done = number(&sum["messages"]);
+        if let (Some(body), Some(limit)) = (&mut body, limit) {
+            body["count"] = limit.saturating_sub(done).into();
+        }
+        let mut next = send(&[("from", from)], body.as_ref())?;
+        next["messages"] = (done + number(&next["messages"])).into();
+        for field in ["queues", "missing"] {
+            for (name, count) in sum[field].as_object().into_iter().flatten() {
+                next[field][name] = (number(count) + number(&next[field][name])).into();
+            }
+        }
+        sum = next;
+    }
+    Ok(sum)
 }
 
 fn report(context: &Context, answer: &Value, done: &str) -> Result<(), Failure> {
@@ -203,11 +239,31 @@ fn report(context: &Context, answer: &Value, done: &str) -> Result<(), Failure> 
             }
         }
         text
-    })?;
-    if answer["more"] == true {
-        return Err(Failure::Unavailable(
-            "the time for one request is over, and messages are left: run the command again".into(),
-        ));
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_goes_on_where_its_time_ran_out() {
+        let mut answers = vec![
+            json!({"messages": 4, "more": false, "queues": {"a": 1, "c": 3}}),
+            json!({"messages": 3, "more": true, "from": "here", "queues": {"a": 2, "b": 1}}),
+        ];
+        let mut asked = Vec::new();
+        let sum = to_the_end(Some(json!({"count": 10})), |query, body| {
+            asked.push(json!([query, body]));
+            Ok(answers.pop().unwrap())
+        });
+        assert_eq!(
+            json!(asked),
+            json!([[[], {"count": 10}], [[["from", "here"]], {"count": 7}]])
+        );
+        assert_eq!(
+            sum.unwrap(),
+            json!({"messages": 7, "more": false, "queues": {"a": 3, "b": 1, "c": 3}})
+        );
     }
-    Ok(())
 }

@@ -1,0 +1,94 @@
+//! Looking at a queue's messages, moving them and sending them home: who may, and from where on.
+
+use crate::common::{Api, ready};
+use axum::http::Method;
+use serde_json::{Value, json};
+
+/// Queues `from`, with three messages that claim to have died in `to`, and `to`.
+async fn filled() -> Api {
+    let api = ready().await;
+    for queue in ["from", "to"] {
+        let path = format!("queues/%2F/{queue}");
+        assert_eq!(api.put(&path, json!({"durable": true})).await, 201);
+    }
+    let death =
+        json!({"queue": "to", "reason": "rejected", "exchange": "", "routing-keys": ["to"]});
+    for payload in ["1", "2", "3"] {
+        let message = json!({
+            "routing_key": "from", "payload": payload, "payload_encoding": "string",
+            "properties": {"headers": {"x-death": [death]}},
+        });
+        let published = api.post("exchanges/%2F/amq.default/publish", message).await;
+        assert_eq!(published.2, json!({"routed": true}));
+    }
+    api
+}
+
+async fn payloads(api: &Api, queue: &str) -> Vec<Value> {
+    let messages = api.get(&format!("queues/%2F/{queue}/messages")).await;
+    let messages = messages.as_array().unwrap().iter();
+    messages.map(|message| message["payload"].clone()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_route_needs_its_permissions_and_no_others() {
+    let guest = filled().await;
+    let user = json!({"password": "p", "tags": "management"});
+    assert_eq!(guest.put("users/u", user).await, 201);
+    let body = json!({"queue": "to", "count": 0, "foreign": true, "dry_run": true});
+    let (read, write) = (("read", "^from$"), ("write", "^amq.default$"));
+    let configure = ("configure", "^from$");
+    for (method, route, needed) in [
+        (Method::GET, "messages", vec![read]),
+        (Method::GET, "parked", vec![read]),
+        (Method::DELETE, "parked", vec![read]),
+        (Method::POST, "parked/return", vec![read]),
+        (Method::POST, "parked/move", vec![read, write]),
+        (Method::POST, "move", vec![read, write]),
+        (Method::POST, "return", vec![read, write]),
+        (Method::PUT, "pause", vec![configure]),
+        (Method::DELETE, "pause", vec![configure]),
+    ] {
+        let only = |others: &str, patterns: &[(&str, &str)]| {
+            let mut permission = json!({"configure": others, "write": others, "read": others});
+            for (kind, pattern) in patterns {
+                permission[*kind] = json!(pattern);
+            }
+            permission
+        };
+        let lacking = needed.iter().map(|(kind, _)| only(".*", &[(kind, "")]));
+        let cases = lacking.map(|permission| (permission, false));
+        for (permission, may) in cases.chain([(only("", &needed), true)]) {
+            assert!(guest.put("permissions/%2F/u", permission.clone()).await < 300);
+            let (path, user) = (format!("queues/%2F/from/{route}"), guest.user("u", "p"));
+            let (status, ..) = user.send(method.clone(), &path, body.to_string()).await;
+            let is_right = if may {
+                status.is_success()
+            } else {
+                status == 401
+            };
+            assert!(is_right, "{method} {route} with {permission}: {status}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_history_that_a_publisher_wrote_is_followed_only_on_request() {
+    let api = filled().await;
+    for (body, returned) in [(json!({}), 0), (json!({"foreign": true}), 3)] {
+        let (.., answer) = api.post("queues/%2F/from/return", body).await;
+        assert_eq!(answer["messages"], returned);
+        assert_eq!(payloads(&api, "to").await.len(), returned);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_goes_on_behind_a_bookmark_and_ends_where_the_first_would_have() {
+    let (api, body) = (filled().await, json!({"queue": "to"}));
+    let wrong = api
+        .post("queues/%2F/from/move?from=1_2", body.clone())
+        .await;
+    assert_eq!(wrong.0, 400);
+    api.post("queues/%2F/from/move?from=0_0_1_3", body).await;
+    assert_eq!(payloads(&api, "to").await, ["2"]);
+}
