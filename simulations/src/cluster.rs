@@ -328,7 +328,7 @@ impl Cluster {
                 looker.look_at(number, &looked_at);
                 if looked_at.storage_damage().is_some() {
                     cluster.inner.damage.borrow_mut()[number].found = true;
-                    if looked_at.placement().is_dispensable().await {
+                    if looked_at.placement().others_can_go_on().await {
                         return End::Damaged;
                     }
                 }

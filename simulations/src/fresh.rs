@@ -91,9 +91,9 @@ pub(crate) fn run(
         minutes: None,
         limit,
     };
-    let (held, count) = processes::many(source, jobs)?;
+    let (passed, count) = processes::many(source, jobs)?;
     println!("the same seeds again: cargo xtask simulate fresh --commit {id} --seeds {count}");
-    Ok(held)
+    Ok(passed)
 }
 
 #[cfg(test)]

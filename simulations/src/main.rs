@@ -9,7 +9,7 @@ mod seeded;
 
 use anyhow::{Context as _, bail};
 use clap::{Parser, Subcommand};
-use processes::{HELD, Source, many};
+use processes::{PASSED, Source, many};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -308,7 +308,7 @@ fn one(seed: u64, minutes: Option<f64>) -> anyhow::Result<bool> {
     let broken = report
         .violation
         .as_ref()
-        .map_or(HELD, |violation| violation.invariant);
+        .map_or(PASSED, |violation| violation.invariant);
     println!(
         "{} {broken}\n{}",
         report.simulated.as_millis(),
@@ -449,12 +449,12 @@ fn run_pinned(limit_minutes: Option<f64>) -> anyhow::Result<bool> {
         minutes: None,
         limit: length(limit_minutes),
     };
-    let (held, run) = many(source, None)?;
+    let (passed, run) = many(source, None)?;
     let left_out = pinned().count() as u64 - run;
     if left_out > 0 {
         println!("{left_out} pinned seeds were LEFT OUT for want of time");
     }
-    Ok(held)
+    Ok(passed)
 }
 
 /// Pinned seeds, with what was wrong.

@@ -79,7 +79,7 @@ pub(crate) fn find(search: &Search) -> anyhow::Result<bool> {
     }
     println!(
         "{} seeds were run without a bug, too; {:.0} s in all",
-        plain.held.len() + plain.failed.len(),
+        plain.passed.len() + plain.failed.len(),
         began.elapsed().as_secs_f64()
     );
     if !plain.failed.is_empty() {
@@ -183,7 +183,7 @@ fn usual_seeds() -> Vec<u64> {
 /// How seeds go without a bug.
 #[derive(Default)]
 struct Plain {
-    held: Vec<u64>,
+    passed: Vec<u64>,
     failed: BTreeMap<u64, String>,
 }
 
@@ -209,7 +209,7 @@ fn look_for(
                 if plain.failed.contains_key(&seed) {
                     continue;
                 }
-                !plain.held.contains(&seed)
+                !plain.passed.contains(&seed)
             };
             if unknown {
                 let Done { broken, text, .. } = done(seed, &mut own_process("one", seed, None)?)?;
@@ -218,7 +218,7 @@ fn look_for(
                     plain.failed.insert(seed, text);
                     continue;
                 }
-                plain.held.push(seed);
+                plain.passed.push(seed);
             }
             let mut process = own_process("one", seed, None)?;
             let Done { broken, .. } = done(seed, process.env(VARIABLE, bug.name()))?;

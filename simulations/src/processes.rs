@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Stands for no invariant's name.
-pub(crate) const HELD: &str = "-";
+pub(crate) const PASSED: &str = "-";
 
 /// How a seed went in a process of its own.
 pub(crate) struct Done {
@@ -113,7 +113,7 @@ pub(crate) fn done(seed: u64, process: &mut Command) -> anyhow::Result<Done> {
     {
         return Ok(Done {
             simulated_ms,
-            broken: (broken != HELD).then(|| broken.to_owned()),
+            broken: (broken != PASSED).then(|| broken.to_owned()),
             text: rest.to_owned(),
         });
     }

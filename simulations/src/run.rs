@@ -201,7 +201,7 @@ impl<'a> Run<'a> {
             self.oracle
                 .state()
                 .declares
-                .settle(Fact::Queue("nobody declares this".into()), true);
+                .establish(Fact::Queue("nobody declares this".into()), true);
         }
         if let Some(replicas) = self.options.replicas {
             self.cluster.order(0, Order::Replicate(replicas));

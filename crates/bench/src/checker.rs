@@ -240,8 +240,8 @@ mod tests {
             checker.note(0, stamp(0, seq), 16, false);
         }
         let mut confirms = Confirms::default();
-        confirms.settle(3, true, true, 7).unwrap();
-        confirms.settle(6, false, false, 7).unwrap();
+        confirms.answer(3, true, true, 7).unwrap();
+        confirms.answer(6, false, false, 7).unwrap();
         let verdict = checker.judge(&[Sent {
             count: 7,
             confirms: Some(&confirms),

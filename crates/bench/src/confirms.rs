@@ -32,7 +32,7 @@ impl Confirms {
     ///
     /// # Errors
     /// If there is no such message.
-    pub fn settle(&mut self, tag: u64, multiple: bool, ack: bool, sent: u64) -> Result<()> {
+    pub fn answer(&mut self, tag: u64, multiple: bool, ack: bool, sent: u64) -> Result<()> {
         ensure!(tag <= sent, "the broker confirmed message {tag} of {sent}");
         // A tag of 0 with `multiple` answers for all that has been sent.
         let end = if tag == 0 { sent } else { tag };
@@ -42,7 +42,7 @@ impl Confirms {
             end.saturating_sub(1)
         };
         for seq in start..end {
-            if !self.is_settled(seq) {
+            if !self.is_answered(seq) {
                 let answer = if ack {
                     &mut self.acked
                 } else {
@@ -51,7 +51,7 @@ impl Confirms {
                 answer.insert(seq);
             }
         }
-        while self.is_settled(self.low) {
+        while self.is_answered(self.low) {
             self.low += 1;
         }
         Ok(())
@@ -71,12 +71,12 @@ impl Confirms {
     }
 
     #[inline]
-    fn is_settled(&self, seq: u64) -> bool {
+    fn is_answered(&self, seq: u64) -> bool {
         self.acked.contains(seq) || self.nacked.contains(seq)
     }
 
     /// How many messages have an answer.
-    pub const fn settled(&self) -> u64 {
+    pub const fn answered(&self) -> u64 {
         self.acked.count() + self.nacked.count()
     }
 
@@ -108,35 +108,35 @@ mod tests {
     #[test]
     fn single_multiple_and_out_of_order() {
         let mut confirms = Confirms::default();
-        confirms.settle(3, false, true, 10).unwrap();
-        assert_eq!((confirms.settled(), confirms.low), (1, 0));
-        confirms.settle(5, true, false, 10).unwrap();
+        confirms.answer(3, false, true, 10).unwrap();
+        assert_eq!((confirms.answered(), confirms.low), (1, 0));
+        confirms.answer(5, true, false, 10).unwrap();
         assert_eq!(
             (confirms.acked(), confirms.nacked(), confirms.low),
             (1, 4, 5)
         );
         assert!(confirms.is_acked(2) && !confirms.is_acked(3));
-        confirms.settle(0, true, true, 10).unwrap();
-        assert_eq!((confirms.settled(), confirms.low), (10, 10));
+        confirms.answer(0, true, true, 10).unwrap();
+        assert_eq!((confirms.answered(), confirms.low), (10, 10));
     }
 
     #[test]
     fn a_repeated_or_unknown_answer_changes_nothing() {
         let mut confirms = Confirms::default();
-        confirms.settle(1, false, true, 2).unwrap();
-        confirms.settle(1, false, false, 2).unwrap();
+        confirms.answer(1, false, true, 2).unwrap();
+        confirms.answer(1, false, false, 2).unwrap();
         assert_eq!((confirms.acked(), confirms.nacked()), (1, 0));
-        assert!(confirms.settle(3, false, true, 2).is_err());
+        assert!(confirms.answer(3, false, true, 2).is_err());
     }
 
     #[test]
     fn a_block_is_timed_when_all_of_it_is_answered() {
         let mut confirms = Confirms::default();
         confirms.wrote(2, 100);
-        confirms.settle(1, false, true, 2).unwrap();
+        confirms.answer(1, false, true, 2).unwrap();
         confirms.measure(150, true);
         assert_eq!(confirms.latency().percentile_us(1.0), None);
-        confirms.settle(2, false, true, 2).unwrap();
+        confirms.answer(2, false, true, 2).unwrap();
         confirms.measure(180, true);
         assert_eq!(confirms.latency().percentile_us(1.0), Some(80));
     }

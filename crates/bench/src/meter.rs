@@ -16,7 +16,7 @@ pub struct Meter {
     /// Messages written, by producer.
     pub published: Vec<AtomicU64>,
     /// Messages answered for, by producer.
-    pub settled: Vec<AtomicU64>,
+    pub answered: Vec<AtomicU64>,
     /// Deliveries, by consumer.
     pub received: Vec<AtomicU64>,
     /// Deliveries that are certainly no repetition, by consumer.
@@ -31,7 +31,7 @@ pub struct Sample {
     /// Messages written.
     pub published: u64,
     /// Messages answered for.
-    pub settled: u64,
+    pub answered: u64,
     /// Deliveries.
     pub received: u64,
 }
@@ -48,7 +48,7 @@ impl Meter {
             done: AtomicBool::new(false),
             recording: AtomicBool::new(false),
             published: zeros(producers),
-            settled: zeros(producers),
+            answered: zeros(producers),
             received: zeros(consumers),
             fresh: zeros(consumers),
         }
@@ -104,7 +104,7 @@ impl Meter {
         Sample {
             at: Instant::now(),
             published: sum(&self.published),
-            settled: sum(&self.settled),
+            answered: sum(&self.answered),
             received: sum(&self.received),
         }
     }

@@ -116,7 +116,7 @@ impl Producer {
     fn room(&mut self, meter: &Meter) -> Result<u64> {
         let mut room = self.pace.limit - self.sent;
         if self.pace.window > 0 {
-            let free = self.pace.window - (self.sent - self.confirms.settled());
+            let free = self.pace.window - (self.sent - self.confirms.answered());
             if free < (self.pace.window / 8).max(1) {
                 self.read_confirms(meter)?;
                 return Ok(0);
@@ -144,7 +144,7 @@ impl Producer {
     /// With a rate, confirms are read in the pauses, so that their times are true.
     fn wait_until_due(&mut self, rate: f64, meter: &Meter) -> Result<()> {
         let pause = Duration::from_secs_f64(1.0 / rate).clamp(PACE, TICK);
-        if self.confirms.settled() < self.sent && self.pace.window > 0 {
+        if self.confirms.answered() < self.sent && self.pace.window > 0 {
             self.connection.socket.set_read_timeout(Some(pause))?;
             let outcome = self.read_confirms(meter);
             self.connection.socket.set_read_timeout(Some(TICK))?;
@@ -194,8 +194,8 @@ impl Producer {
     }
 
     fn await_confirms(&mut self, meter: &Meter) -> Result<()> {
-        while self.pace.window > 0 && self.confirms.settled() < self.sent {
-            let missing = self.sent - self.confirms.settled();
+        while self.pace.window > 0 && self.confirms.answered() < self.sent {
+            let missing = self.sent - self.confirms.answered();
             ensure!(
                 !meter.is_over(),
                 "{missing} messages were not confirmed until the end"
@@ -220,18 +220,18 @@ impl Producer {
                 refuse_close(&method)?;
                 if let Method::BasicAck(ack) = &method {
                     self.confirms
-                        .settle(ack.delivery_tag, ack.multiple, true, written)?;
+                        .answer(ack.delivery_tag, ack.multiple, true, written)?;
                 } else if let Method::BasicNack(nack) = &method {
                     self.confirms
-                        .settle(nack.delivery_tag, nack.multiple, false, written)?;
+                        .answer(nack.delivery_tag, nack.multiple, false, written)?;
                 }
             }
             let length = frame.wire_len();
             connection.input.consume(length);
         }
         self.confirms.measure(meter.now_us(), meter.is_recording());
-        meter.settled[usize::from(self.pace.stamp.stream)]
-            .store(self.confirms.settled(), Ordering::Relaxed);
+        meter.answered[usize::from(self.pace.stamp.stream)]
+            .store(self.confirms.answered(), Ordering::Relaxed);
         Ok(())
     }
 }

@@ -87,7 +87,7 @@ impl Report {
 
     /// Messages answered for in a second of the measured time.
     pub fn confirmed_per_second(&self) -> f64 {
-        self.rate(self.to.settled - self.from.settled)
+        self.rate(self.to.answered - self.from.answered)
     }
 
     /// Deliveries in a second of the measured time.

@@ -169,7 +169,7 @@ pub enum ProposeError {
         waited: Duration,
     },
     /// A leader may have got it, and none gave an answer in time. The change may be made or not.
-    #[error("the cluster did not confirm within {waited:?}; the change may or may not be made")]
+    #[error("the cluster did not answer within {waited:?}; the change may or may not be made")]
     TimedOut {
         /// How long was waited.
         waited: Duration,

@@ -29,7 +29,7 @@ impl Core {
         let leader = *self.leader.borrow();
         let may = match leader {
             None => false,
-            Some(leader) if leader == self.me() => self.knows_continuity_for(self.me()),
+            Some(leader) if leader == self.me() => self.may_let_come_up(self.me()),
             Some(leader) => {
                 let reply = self.ask(leader, &Request::ComeUp, self.config.lease / 2);
                 matches!(reply.await, Some(Reply::Done))
@@ -43,7 +43,7 @@ impl Core {
     }
 
     /// Whether this node leads and knows if any other node than this one, which is about to come up, has been up all the time.
-    pub(crate) fn knows_continuity_for(&self, node: NodeId) -> bool {
+    pub(crate) fn may_let_come_up(&self, node: NodeId) -> bool {
         if self.ledger.with(|ledger| ledger.leading()).is_none() {
             return false;
         }

@@ -52,7 +52,7 @@ impl Lease {
 
     /// Whether this node may route now.
     #[inline]
-    pub(crate) fn is_held(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         if planted!(RouteWithoutLease) {
             return true;
         }
@@ -117,15 +117,15 @@ mod tests {
     async fn a_lease_ends_by_itself() {
         let lease = Lease::new();
         lease.applied(5, true);
-        assert!(!lease.is_held());
+        assert!(!lease.is_valid());
         tokio::time::advance(Duration::from_millis(10)).await;
         let now = Instant::now();
         lease.grant(now, now + Duration::from_millis(100), 5);
-        assert!(lease.is_held());
+        assert!(lease.is_valid());
         tokio::time::advance(Duration::from_millis(99)).await;
-        assert!(lease.is_held());
+        assert!(lease.is_valid());
         tokio::time::advance(Duration::from_millis(1)).await;
-        assert!(!lease.is_held());
+        assert!(!lease.is_valid());
     }
 
     #[tokio::test(start_paused = true)]
@@ -134,17 +134,17 @@ mod tests {
         lease.applied(5, true);
         let now = Instant::now();
         lease.grant(now, now + Duration::from_secs(1), 7);
-        assert!(!lease.is_held());
+        assert!(!lease.is_valid());
         lease.applied(6, true);
-        assert!(!lease.is_held());
+        assert!(!lease.is_valid());
         lease.applied(7, false);
-        assert!(!lease.is_held());
+        assert!(!lease.is_valid());
         lease.applied(7, true);
-        assert!(lease.is_held());
+        assert!(lease.is_valid());
         lease.release();
-        assert!(!lease.is_held());
+        assert!(!lease.is_valid());
         lease.grant(now, now + Duration::from_secs(1), 7);
-        assert!(!lease.is_held(), "released for good");
+        assert!(!lease.is_valid(), "released for good");
     }
 
     #[tokio::test(start_paused = true)]
@@ -156,6 +156,6 @@ mod tests {
         let second = Instant::now();
         lease.grant(second, second + Duration::from_secs(1), 9);
         lease.grant(first, first + Duration::from_secs(1), 5);
-        assert!(!lease.is_held());
+        assert!(!lease.is_valid());
     }
 }

@@ -314,13 +314,13 @@ impl Metadata {
     #[inline]
     #[must_use]
     pub fn may_route(&self) -> bool {
-        self.core.lease.is_held()
+        self.core.lease.is_valid()
     }
 
     /// Waits until [`Self::may_route`]; false if it does not come within the deadline.
     pub async fn wait_routable(&self, deadline: Duration) -> bool {
         let mut changes = self.core.lease.subscribe();
-        let routable = changes.wait_for(|_| self.core.lease.is_held());
+        let routable = changes.wait_for(|_| self.core.lease.is_valid());
         tokio::time::timeout(deadline, routable)
             .await
             .is_ok_and(|result| result.is_ok())
@@ -336,7 +336,7 @@ impl Metadata {
         let until = Instant::now() + deadline;
         let mut pause = Duration::from_millis(2);
         loop {
-            if core.lease.is_held() {
+            if core.lease.is_valid() {
                 return Ok(core.machine.table().version());
             }
             if Instant::now() >= until {

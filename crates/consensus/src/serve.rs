@@ -238,7 +238,7 @@ impl Core {
             .ledger
             .with(|ledger| ledger.leading().and_then(|_| ledger.answered()));
         match answered {
-            Some(index) if self.lease.is_held() => Reply::Index(index),
+            Some(index) if self.lease.is_valid() => Reply::Index(index),
             Some(_) | None => Reply::NotLeader {
                 leader: self.leader_hint(),
             },
@@ -246,7 +246,7 @@ impl Core {
     }
 
     fn may_other_come_up(&self, from: NodeId) -> Reply {
-        if self.knows_continuity_for(from) {
+        if self.may_let_come_up(from) {
             Reply::Done
         } else {
             Reply::Refused("whether any node has been up all the time is not known yet".into())

@@ -106,7 +106,7 @@ impl Core {
             committed_index: now.cluster_committed.map(|id| id.index),
             purged_index: now.purged.map(|id| id.index),
             level: table.level(),
-            lease_held: self.lease.is_held(),
+            lease_held: self.lease.is_valid(),
             members: members.collect(),
         }
     }

@@ -156,12 +156,12 @@ pub(crate) async fn grow(
 }
 
 /// Waits until the table says of nodes that have just died that they are down, as everybody else shows them already.
-pub(crate) async fn settle(node: &Arc<Node>) {
-    settle_of(node, |_| true).await;
+pub(crate) async fn await_word(node: &Arc<Node>) {
+    await_word_of(node, |_| true).await;
 }
 
 /// The same of some nodes. False if it takes too long: one of them is up by the table, and does not answer.
-pub(crate) async fn settle_of(node: &Arc<Node>, concerned: impl Fn(NodeId) -> bool) -> bool {
+pub(crate) async fn await_word_of(node: &Arc<Node>, concerned: impl Fn(NodeId) -> bool) -> bool {
     let until = Instant::now() + CHANGE_DEADLINE;
     while Instant::now() < until {
         let observed = node.operators().processes(PEERS_DEADLINE).await;
@@ -182,7 +182,7 @@ pub(crate) async fn settle_of(node: &Arc<Node>, concerned: impl Fn(NodeId) -> bo
 
 /// Drains a node. Unless `force` is given, not if durable queues would be left with one copy.
 async fn emptied(node: &Arc<Node>, name: &str, force: bool) -> Result<Json<Value>, Error> {
-    settle(node).await;
+    await_word(node).await;
     let copies = {
         let table = node.metadata().table().read();
         let id = named(&table, name)?.id;
@@ -243,7 +243,7 @@ pub(crate) async fn forget(
     parameters: Parameters,
 ) -> Result<Json<Value>, Error> {
     let until = Instant::now() + REMOVAL_DEADLINE;
-    settle(&node).await;
+    await_word(&node).await;
     let id = {
         let table = node.metadata().table().read();
         let known = named(&table, &name)?;

@@ -104,7 +104,7 @@ pub(crate) async fn transfer_leader(
         let table = node.metadata().table().read();
         table.node(id).is_some_and(|known| known.name == to)
     };
-    let answers = membership::settle_of(&node, is_named).await;
+    let answers = membership::await_word_of(&node, is_named).await;
     let (shard, id) = {
         let table = node.metadata().table().read();
         let shard = shard_of(&table, &vhost, &name)?;

@@ -45,7 +45,7 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 pub(crate) struct Place {
     served: Arc<Semaphore>,
     logins: Arc<Semaphore>,
-    held: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+    permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
 }
 
 impl Place {
@@ -54,10 +54,10 @@ impl Place {
         let Ok(_waits) = self.logins.try_acquire() else {
             return login.await;
         };
-        drop(self.held.lock().take());
+        drop(self.permit.lock().take());
         let result = login.await;
         let permit = self.served.clone().acquire_owned().await;
-        *self.held.lock() = permit.ok();
+        *self.permit.lock() = permit.ok();
         result
     }
 }
@@ -99,7 +99,7 @@ pub async fn serve_with<S, F>(
                 let place = Place {
                     served: served.clone(),
                     logins: logins.clone(),
-                    held: Arc::new(Mutex::new(Some(permit))),
+                    permit: Arc::new(Mutex::new(Some(permit))),
                 };
                 connections.spawn(async move {
                     match shaking.await {
@@ -196,11 +196,11 @@ mod tests {
     #[tokio::test]
     async fn who_waits_for_a_login_leaves_its_place_to_others() {
         let [served, logins] = [1, 1].map(|n| Arc::new(Semaphore::new(n)));
-        let held = served.clone().try_acquire_owned().unwrap();
+        let permit = served.clone().try_acquire_owned().unwrap();
         let place = Place {
             served: served.clone(),
             logins: logins.clone(),
-            held: Arc::new(Mutex::new(Some(held))),
+            permit: Arc::new(Mutex::new(Some(permit))),
         };
         let free = || async { served.available_permits() };
         assert_eq!(place.lend(free()).await, 1);

@@ -172,8 +172,8 @@ pub(crate) async fn cluster(State(node): Shared) -> Result<Json<Value>, Error> {
             "last_seen_ms": member.last_seen.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
         });
         let process = observed.of(member.node);
-        let held = process.and_then(|process| process.shards_held);
-        membership::add(&mut entry, &node, &table, member.node, held);
+        let replicas = process.and_then(|process| process.shards_held);
+        membership::add(&mut entry, &node, &table, member.node, replicas);
         entry
     });
     let leader = status

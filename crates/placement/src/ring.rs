@@ -373,10 +373,10 @@ mod tests {
             assert_eq!(change.removed, [NodeId(4)]);
             assert_eq!(change.added.len(), 1);
         }
-        let held = (0..SHARDS)
+        let placed = (0..SHARDS)
             .filter(|shard| four.replicas(ShardId(*shard), 3).contains(&NodeId(4)))
             .count();
-        assert_eq!(changes.len(), held);
+        assert_eq!(changes.len(), placed);
     }
 
     #[test]

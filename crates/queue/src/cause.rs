@@ -15,7 +15,7 @@ pub enum Cause {
     /// Its queue was purged.
     Purged,
     /// An operator moved or deleted it.
-    Removed,
+    ByOperator,
     /// It was rejected without requeueing.
     Rejected,
     /// Its time to live was over.
@@ -50,7 +50,7 @@ impl Cause {
         Self::Accepted,
         Self::Taken,
         Self::Purged,
-        Self::Removed,
+        Self::ByOperator,
         Self::Rejected,
         Self::Expired,
         Self::Maxlen,

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! entry    version (1) op*
-//! batch    1 session (24) number (8) runs (4) items (4) settles (4) block bytes (4)
+//! batch    1 session (24) number (8) runs (4) items (4) removals (4) block bytes (4)
 //!            run*     queue (8) items (4)                     runs of items of one queue, in the order of arrival
 //!            item*    offset (4) record bytes (4)             where in the block its record lies
-//!            settle*  queue (8) position (8) count (4)
+//!            removal* queue (8) position (8) count (4)
 //!            block    records, see `warren_model::message`
-//! settled  2 queue (8) position (8) count (4)                 by the leader itself: taken for good by whoever need not acknowledge, or purged
+//! removed  2 queue (8) position (8) count (4)                 messages are gone for good
 //! returned 3 queue (8) position (8)                           delivered, and put back
 //! dropped  4 queue (8)                                        the queue was deleted
 //! gone     5 session (24)                                     the session publishes no more
@@ -22,7 +22,7 @@
 //! active  12 queue (8) session (24) consumer (4)              the single active consumer
 //!
 //! from level 4 on:
-//! cause   13 cause (1)                                        of `settled` and `marked` behind it
+//! cause   13 cause (1)                                        of `removed` and `marked` behind it
 //! unused  14 queue (8) milliseconds (8)                       for so long at least
 //! ```
 //! Numbers are little endian. A message is written once, however many queues of the shard it goes to, and stays where it is: a queue's index names the
@@ -39,7 +39,7 @@ use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 /// The only version there is so far.
 const VERSION: u8 = 1;
 const BATCH: u8 = 1;
-const SETTLED: u8 = 2;
+const REMOVED: u8 = 2;
 const RETURNED: u8 = 3;
 const DROPPED: u8 = 4;
 const GONE: u8 = 5;
@@ -87,8 +87,8 @@ pub struct Run {
 pub enum Op<'a> {
     /// A session's publishes and settlements.
     Batch(Batch<'a>),
-    /// The leader settles.
-    Settled(Span),
+    /// Messages are gone for good.
+    Removed(Span),
     /// A message was delivered and put back.
     Returned(QueueId, u64),
     /// The queue was deleted.
@@ -109,7 +109,7 @@ pub enum Op<'a> {
     Paused(QueueId, bool),
     /// A queue has another single active consumer.
     Active(QueueId, ConsumerId),
-    /// The settlements and marks behind this have that cause.
+    /// The removals and marks behind this have that cause.
     Cause(Cause),
     /// A queue has been unused for so many milliseconds.
     Unused(QueueId, u64),
@@ -123,7 +123,7 @@ pub struct Batch<'a> {
     /// Counts the session's batches for this shard, from 1 on.
     pub number: u64,
     runs: &'a [u8],
-    settles: &'a [u8],
+    removals: &'a [u8],
     items_at: u32,
     block_at: u32,
 }
@@ -145,9 +145,9 @@ impl Batch<'_> {
         })
     }
 
-    /// The spans of settled messages.
-    pub fn settles(&self) -> impl Iterator<Item = Span> + '_ {
-        self.settles.chunks_exact(SPAN).map(span_of)
+    /// The spans of removed messages.
+    pub fn removals(&self) -> impl Iterator<Item = Span> + '_ {
+        self.removals.chunks_exact(SPAN).map(span_of)
     }
 }
 
@@ -196,13 +196,13 @@ impl Builder {
         &mut self.bytes
     }
 
-    /// Adds a batch: items as queue, offset and length of a record in `block`, and what the session settles.
+    /// Adds a batch: items as queue, offset and length of a record in `block`, and removals.
     pub fn batch(
         &mut self,
         session: SessionId,
         number: u64,
         items: impl Iterator<Item = (QueueId, u32, u32)> + Clone,
-        settles: &[Span],
+        removals: &[Span],
         block: &[u8],
     ) {
         let bytes = self.op(BATCH);
@@ -230,12 +230,12 @@ impl Builder {
             put_u32(bytes, len);
             all += 1;
         }
-        for settle in settles {
-            put_span(bytes, settle);
+        for span in removals {
+            put_span(bytes, span);
         }
         // A batch without items has no use for a block.
         let block = if all == 0 { &[][..] } else { block };
-        for (i, n) in [runs, all, settles.len() as u32, block.len() as u32]
+        for (i, n) in [runs, all, removals.len() as u32, block.len() as u32]
             .into_iter()
             .enumerate()
         {
@@ -244,9 +244,9 @@ impl Builder {
         bytes.extend_from_slice(block);
     }
 
-    /// The leader settles messages.
-    pub fn settled(&mut self, settle: &Span) {
-        put_span(self.op(SETTLED), settle);
+    /// Messages are gone for good.
+    pub fn removed(&mut self, span: &Span) {
+        put_span(self.op(REMOVED), span);
     }
 
     /// A message was delivered and put back.
@@ -315,7 +315,7 @@ impl Builder {
         put_consumer(bytes, consumer);
     }
 
-    /// The settlements and marks that follow have this cause.
+    /// The removals and marks that follow have this cause.
     pub fn cause(&mut self, cause: Cause) {
         if self.cause.replace(cause) != Some(cause) {
             self.op(CAUSE).push(cause as u8);
@@ -335,10 +335,10 @@ impl Builder {
     }
 }
 
-fn put_span(bytes: &mut Vec<u8>, settle: &Span) {
-    put_u64(bytes, settle.queue.0);
-    put_u64(bytes, settle.position);
-    put_u32(bytes, settle.count);
+fn put_span(bytes: &mut Vec<u8>, span: &Span) {
+    put_u64(bytes, span.queue.0);
+    put_u64(bytes, span.position);
+    put_u32(bytes, span.count);
 }
 
 #[inline]
@@ -398,7 +398,7 @@ impl<'a> Reader<'a> {
         Ok(match self.take(1)? {
             [BATCH] => {
                 let head = self.take(HEAD)?;
-                let [runs, items, settles, block] = [32, 36, 40, 44].map(|i| u32_at(head, i));
+                let [runs, items, removals, block] = [32, 36, 40, 44].map(|i| u32_at(head, i));
                 let runs = self.table(runs, RUN)?;
                 let counted: u64 = runs
                     .chunks_exact(RUN)
@@ -409,7 +409,7 @@ impl<'a> Reader<'a> {
                 }
                 let items_at = u32::try_from(self.at).map_err(|_| bad)?;
                 let items = self.table(items, ITEM)?;
-                let settles = self.table(settles, SPAN)?;
+                let removals = self.table(removals, SPAN)?;
                 let block_at = u32::try_from(self.at).map_err(|_| bad)?;
                 self.take(block as usize)?;
                 let inside = |item: &[u8]| {
@@ -422,12 +422,12 @@ impl<'a> Reader<'a> {
                     session: session_at(head, 0),
                     number: u64_at(head, 24),
                     runs,
-                    settles,
+                    removals,
                     items_at,
                     block_at,
                 })
             }
-            [SETTLED] => Op::Settled(span_of(self.take(SPAN)?)),
+            [REMOVED] => Op::Removed(span_of(self.take(SPAN)?)),
             [RETURNED] => {
                 let op = self.take(16)?;
                 Op::Returned(QueueId(u64_at(op, 0)), u64_at(op, 8))
@@ -513,7 +513,7 @@ mod tests {
             }],
             b"helloworld",
         );
-        b.settled(&Span {
+        b.removed(&Span {
             queue: a,
             position: 1,
             count: 2,
@@ -544,11 +544,11 @@ mod tests {
             (text(&runs[0], 0), text(&runs[0], 1), text(&runs[1], 0)),
             (&b"hel"[..], &b"lo"[..], &b"hel"[..])
         );
-        assert_eq!(batch.settles().next().map(|s| s.count), Some(4));
+        assert_eq!(batch.removals().next().map(|s| s.count), Some(4));
         assert_eq!(
             ops[1..],
             [
-                Op::Settled(Span {
+                Op::Removed(Span {
                     queue: QueueId(7),
                     position: 1,
                     count: 2

@@ -43,7 +43,7 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
         )
     };
     entry.batch(SESSION, 1, items.clone(), &[span(2)], &record);
-    entry.settled(&span(1));
+    entry.removed(&span(1));
     entry.returned(QUEUE, 3);
     entry.delivered_to(QUEUE, 4);
     let (first_entry, first_index, _) = apply(entry.take());
@@ -71,7 +71,7 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
     for cause in Cause::ALL {
         entry.cause(cause);
     }
-    entry.settled(&Span {
+    entry.removed(&Span {
         count: 4,
         ..span(3)
     });

@@ -29,11 +29,11 @@ pub enum Effect {
         /// When; 0 before level 3.
         at_ms: u64,
     },
-    /// Messages are settled.
-    Settled(Span),
+    /// Messages are removed.
+    Removed(Span),
     /// Messages have got a mark.
     Marked(Span, Mark),
-    /// The cause for which messages are settled or marked.
+    /// The cause for which messages are removed or marked.
     Caused(Span, Cause),
     /// A session's batch of this number is applied.
     Applied(SessionId, u64),
@@ -52,8 +52,8 @@ pub struct Shard {
     applied: u64,
     /// Queues that are gone since [`Shard::take_dropped`].
     dropped: Vec<QueueId>,
-    /// Record bytes of messages that were settled since [`Shard::take_settled_bytes`].
-    settled_bytes: u64,
+    /// Record bytes of messages that were removed since [`Shard::take_removed_bytes`].
+    removed_bytes: u64,
 }
 
 impl Shard {
@@ -71,7 +71,7 @@ impl Shard {
             refusals,
             applied,
             dropped: Vec::new(),
-            settled_bytes: 0,
+            removed_bytes: 0,
         }
     }
 
@@ -120,9 +120,9 @@ impl Shard {
         std::mem::take(&mut self.dropped)
     }
 
-    /// Record bytes of messages that were settled since this was last asked: what a checkpoint would free.
-    pub fn take_settled_bytes(&mut self) -> u64 {
-        std::mem::take(&mut self.settled_bytes)
+    /// Record bytes of messages that were removed since this was last asked: what a checkpoint would free.
+    pub fn take_removed_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.removed_bytes)
     }
 
     /// Applies the entry of this index. An error means a damaged entry, of which nothing further can be applied.
@@ -136,7 +136,7 @@ impl Shard {
         let (mut at_ms, mut cause) = (0, None);
         for op in Reader::new(entry) {
             let op = op?;
-            if let (Op::Settled(span) | Op::Marked(span, _), Some(cause)) = (&op, cause) {
+            if let (Op::Removed(span) | Op::Marked(span, _), Some(cause)) = (&op, cause) {
                 effects(Effect::Caused(*span, cause));
             }
             match op {
@@ -155,12 +155,12 @@ impl Shard {
                             at_ms,
                         });
                     }
-                    for settle in batch.settles() {
-                        self.settle(&settle, effects);
+                    for span in batch.removals() {
+                        self.remove(&span, effects);
                     }
                     effects(Effect::Applied(batch.session, batch.number));
                 }
-                Op::Settled(settle) => self.settle(&settle, effects),
+                Op::Removed(span) => self.remove(&span, effects),
                 Op::Returned(queue, position) => {
                     if let Some(index) = self.queues.get_mut(&queue) {
                         index.put_back(position);
@@ -239,12 +239,12 @@ impl Shard {
         position
     }
 
-    fn settle(&mut self, settle: &Span, effects: &mut impl FnMut(Effect)) {
-        if let Some(index) = self.queues.get_mut(&settle.queue) {
+    fn remove(&mut self, span: &Span, effects: &mut impl FnMut(Effect)) {
+        if let Some(index) = self.queues.get_mut(&span.queue) {
             let before = index.bytes();
-            index.settle(settle.position, settle.count);
-            self.settled_bytes += before - index.bytes();
-            effects(Effect::Settled(*settle));
+            index.remove(span.position, span.count);
+            self.removed_bytes += before - index.bytes();
+            effects(Effect::Removed(*span));
         }
     }
 
@@ -286,7 +286,7 @@ mod tests {
                         format!("{} applied {number}", session.number)
                     }
                     Effect::Gone(_)
-                    | Effect::Settled(_)
+                    | Effect::Removed(_)
                     | Effect::Marked(..)
                     | Effect::Caused(..)
                     | Effect::DeliveredTo(..) => format!("{effect:?}"),
@@ -341,15 +341,15 @@ mod tests {
         );
         assert_eq!((shard.last_batch(session(7)), shard.applied()), (3, 5));
         let mut builder = Builder::default();
-        builder.settled(&Span {
+        builder.removed(&Span {
             queue: QueueId(1),
             position: 1,
             count: 6,
         });
-        assert_eq!(shard.take_settled_bytes(), 0);
+        assert_eq!(shard.take_removed_bytes(), 0);
         shard.apply(6, &builder.take(), &mut seen.notes()).unwrap();
-        assert_eq!(shard.take_settled_bytes(), 15);
-        assert_eq!(shard.take_settled_bytes(), 0);
+        assert_eq!(shard.take_removed_bytes(), 15);
+        assert_eq!(shard.take_removed_bytes(), 0);
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub(crate) struct ConsumerEntry {
     /// Subscribed; a getter never is.
     pub(crate) active: bool,
     /// consume-ok is written.
-    pub(crate) confirmed: bool,
+    pub(crate) is_announced: bool,
     /// Its queue went away before consume-ok could be written.
     pub(crate) lost: bool,
     /// Gets are outside of prefetch limits.
@@ -64,7 +64,7 @@ impl ConsumerEntry {
             no_ack,
             by_leave,
             active: true,
-            confirmed: false,
+            is_announced: false,
             lost: false,
             getter: false,
             unacked: 0,
@@ -391,7 +391,7 @@ impl Session {
         if !entry.active {
             return;
         }
-        if !entry.confirmed {
+        if !entry.is_announced {
             // The client does not know of it yet: first consume-ok, then this.
             entry.lost = true;
             return;

@@ -83,7 +83,7 @@ impl Channel {
             return Err(Refusal::precondition_failed("reply consumer cannot acknowledge").into());
         }
         let mut entry = ConsumerEntry::new(self.number, tag.to_vec(), true, false);
-        entry.confirmed = true;
+        entry.is_announced = true;
         let number = core.add_consumer(entry)?;
         let address = host.open_reply_address(number)?;
         self.reply_consumer = Some(ReplyConsumer { number, address });

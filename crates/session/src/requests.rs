@@ -290,7 +290,7 @@ impl Channel {
                 let Some(entry) = core.consumers.get_mut(&number) else {
                     return Ok(None);
                 };
-                entry.confirmed = true;
+                entry.is_announced = true;
                 let (tag, lost) = (entry.tag.clone(), entry.lost);
                 let flow = self.answer(
                     core,

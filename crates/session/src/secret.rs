@@ -13,7 +13,7 @@ impl Session {
     pub(crate) fn update_secret(&mut self, host: &mut impl Host) -> Result<(), Fault> {
         let core = &mut self.core;
         for consumer in host.review_access()? {
-            let entry = core.consumers.get(&consumer).filter(|e| e.confirmed);
+            let entry = core.consumers.get(&consumer).filter(|e| e.is_announced);
             if let Some(channel) = entry.and_then(|e| self.channels.get_mut(e.channel)) {
                 let (waiting, request) = (Waiting::Revoked(consumer), Request::Cancel { consumer });
                 channel.ask(core, Class::Alone, (0, 0), true, waiting, request, host)?;

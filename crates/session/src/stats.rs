@@ -187,7 +187,7 @@ impl Session {
     pub fn consumers(&self) -> impl Iterator<Item = ConsumerStatus<'_>> {
         let known = self.core.consumers.iter();
         known
-            .filter(|(_, entry)| entry.active && entry.confirmed)
+            .filter(|(_, entry)| entry.active && entry.is_announced)
             .map(|(&number, entry)| ConsumerStatus {
                 number,
                 channel: entry.channel,

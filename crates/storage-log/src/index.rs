@@ -106,7 +106,7 @@ impl Index {
                     offset += u64::from(bytes);
                     let records = &mut self.groups.entry(group).or_default().records;
                     match records.get_mut(name) {
-                        Some(held) => *held = location,
+                        Some(known) => *known = location,
                         None => {
                             records.insert(name.to_owned(), location);
                         }
@@ -127,18 +127,18 @@ impl Index {
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = (u64, LogBounds)> {
-        self.groups.iter().map(|(group, held)| {
+        self.groups.iter().map(|(group, known)| {
             let bounds = LogBounds {
-                purged_through: held.purged_through,
-                last: held.last(),
+                purged_through: known.purged_through,
+                last: known.last(),
             };
             (*group, bounds)
         })
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = (u64, &str, Location)> {
-        self.groups.iter().flat_map(|(group, held)| {
-            let records = held.records.iter();
+        self.groups.iter().flat_map(|(group, known)| {
+            let records = known.records.iter();
             records.map(|(name, location)| (*group, name.as_str(), *location))
         })
     }
@@ -153,11 +153,11 @@ impl Index {
         group: u64,
         from: u64,
     ) -> impl Iterator<Item = Option<Location>> {
-        let held = self.groups.get(&group);
-        let held = held.and_then(|held| Some((held, held.position(from)?)));
-        let entries = held.into_iter().flat_map(|(held, skipped)| {
-            let start = skipped.min(held.entries.len());
-            held.entries.range(start..)
+        let known = self.groups.get(&group);
+        let known = known.and_then(|known| Some((known, known.position(from)?)));
+        let entries = known.into_iter().flat_map(|(known, skipped)| {
+            let start = skipped.min(known.entries.len());
+            known.entries.range(start..)
         });
         entries.map(|location| (location.segment != 0).then_some(*location))
     }
@@ -183,9 +183,9 @@ impl Index {
             return Vec::new();
         }
         let mut found = Vec::new();
-        for (group, held) in &self.groups {
-            let indexes = held.purged_through + 1..;
-            for (index, location) in indexes.zip(&held.entries) {
+        for (group, known) in &self.groups {
+            let indexes = known.purged_through + 1..;
+            for (index, location) in indexes.zip(&known.entries) {
                 if chosen.contains_key(&location.segment) {
                     found.push((*group, index, *location));
                 }
@@ -199,11 +199,11 @@ impl Index {
         // Where segments in between are gone, it may replace entries that a truncation there had removed.
         self.truncate(group, entries.first.saturating_sub(1));
         self.fill(group, entries.first.saturating_sub(1));
-        let held = self.groups.entry(group).or_default();
+        let known = self.groups.entry(group).or_default();
         let mut added = Live::default();
         for (index, bytes) in entries.iter() {
-            if index > held.purged_through {
-                held.entries.push_back(Location {
+            if index > known.purged_through {
+                known.entries.push_back(Location {
                     segment,
                     bytes,
                     offset: *offset,
@@ -220,9 +220,9 @@ impl Index {
 
     fn rewritten(&mut self, entries: Entries<'_>, segment: u32, offset: &mut u64) {
         for (index, bytes) in entries.iter() {
-            let held = self.groups.entry(entries.group).or_default();
-            let position = held.position(index);
-            let place = position.and_then(|position| held.entries.get_mut(position));
+            let known = self.groups.entry(entries.group).or_default();
+            let position = known.position(index);
+            let place = position.and_then(|position| known.entries.get_mut(position));
             if let Some(place) = place {
                 let location = Location {
                     segment,
@@ -240,34 +240,34 @@ impl Index {
     }
 
     fn truncate(&mut self, group: u64, last_kept: u64) {
-        let held = self.groups.entry(group).or_default();
-        let kept = last_kept.saturating_sub(held.purged_through);
+        let known = self.groups.entry(group).or_default();
+        let kept = last_kept.saturating_sub(known.purged_through);
         let kept = usize::try_from(kept).unwrap_or(usize::MAX);
-        if kept < held.entries.len() {
-            release(&mut self.live, held.entries.drain(kept..));
+        if kept < known.entries.len() {
+            release(&mut self.live, known.entries.drain(kept..));
         }
     }
 
     fn purge(&mut self, group: u64, through: u64) {
-        let held = self.groups.entry(group).or_default();
-        if through > held.purged_through {
-            let purged = usize::try_from(through - held.purged_through).unwrap_or(usize::MAX);
-            let purged = purged.min(held.entries.len());
-            release(&mut self.live, held.entries.drain(..purged));
-            held.purged_through = through;
+        let known = self.groups.entry(group).or_default();
+        if through > known.purged_through {
+            let purged = usize::try_from(through - known.purged_through).unwrap_or(usize::MAX);
+            let purged = purged.min(known.entries.len());
+            release(&mut self.live, known.entries.drain(..purged));
+            known.purged_through = through;
         }
-        if held.entries.len() * 4 + SPARE_ENTRIES < held.entries.capacity() {
-            held.entries.shrink_to(held.entries.len() * 2);
+        if known.entries.len() * 4 + SPARE_ENTRIES < known.entries.capacity() {
+            known.entries.shrink_to(known.entries.len() * 2);
         }
     }
 
     /// Makes the group's log end at `last` at least, with entries in unknown places.
     fn fill(&mut self, group: u64, last: u64) {
-        let held = self.groups.entry(group).or_default();
-        let length = last.saturating_sub(held.purged_through);
+        let known = self.groups.entry(group).or_default();
+        let length = last.saturating_sub(known.purged_through);
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        if length > held.entries.len() {
-            held.entries.resize(length, UNKNOWN);
+        if length > known.entries.len() {
+            known.entries.resize(length, UNKNOWN);
         }
     }
 }

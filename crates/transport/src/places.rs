@@ -30,7 +30,7 @@ struct Taken {
 struct Holder {
     host: IpAddr,
     /// Dropped with the place.
-    _keep: oneshot::Sender<()>,
+    _alive: oneshot::Sender<()>,
 }
 
 /// One place; dropping it gives it back.
@@ -50,7 +50,7 @@ impl Places {
 
     /// A place for a connection from that address.
     pub(crate) fn take(self: &Arc<Self>, address: IpAddr) -> Place {
-        let (keep, kept) = oneshot::channel();
+        let (alive, kept) = oneshot::channel();
         let mut taken = self.taken.lock();
         if taken.places.len() >= self.max
             && let Some(number) = taken.to_give_way()
@@ -63,7 +63,7 @@ impl Places {
             number,
             Holder {
                 host: host(address),
-                _keep: keep,
+                _alive: alive,
             },
         );
         Place {
@@ -133,18 +133,18 @@ mod tests {
     fn whoever_has_most_gives_way_and_its_oldest_first() {
         let places = Places::new(4);
         let hosts = ["10.0.0.1", "10.0.0.2", "10.0.0.2", "10.0.0.1"];
-        let mut held: Vec<Place> = hosts.map(|a| places.take(address(a))).into();
-        assert!(lost(&mut held).is_empty());
-        held.push(places.take(address("10.0.0.3")));
+        let mut taken: Vec<Place> = hosts.map(|a| places.take(address(a))).into();
+        assert!(lost(&mut taken).is_empty());
+        taken.push(places.take(address("10.0.0.3")));
         assert_eq!(
-            lost(&mut held),
+            lost(&mut taken),
             [0],
             "as many each: the one that came first"
         );
-        held.push(places.take(address("10.0.0.1")));
-        assert_eq!(lost(&mut held), [0, 1]);
-        held.push(places.take(address("10.0.0.1")));
-        assert_eq!(lost(&mut held), [0, 1, 3], "its own");
+        taken.push(places.take(address("10.0.0.1")));
+        assert_eq!(lost(&mut taken), [0, 1]);
+        taken.push(places.take(address("10.0.0.1")));
+        assert_eq!(lost(&mut taken), [0, 1, 3], "its own");
     }
 
     #[test]

@@ -241,7 +241,7 @@ async fn run(
     let http = listener::bind(file.http.listen)?;
     let amqps = file.amqp.tls_listen.map(listener::bind).transpose()?;
     let https = file.http.tls_listen.map(listener::bind).transpose()?;
-    private::keep(&file.node.data_dir);
+    private::restrict(&file.node.data_dir);
     heal::finish(&file.node.data_dir)?;
     let storage = RocksStorage::open(
         &file.node.data_dir,
@@ -391,7 +391,7 @@ async fn storage_damage(node: &Arc<Node>, file: &File) -> StorageError {
             "there is no other node to restore it from"
         } else if heal::was_set_aside(&file.node.data_dir) {
             "damaged data was set aside here before: look at the disk, and remove that folder"
-        } else if !node.placement().is_dispensable().await {
+        } else if !node.placement().others_can_go_on().await {
             "the others cannot do without this node yet: once all are up and have caught up, it restores itself from them"
         } else {
             return damage;

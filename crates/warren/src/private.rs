@@ -19,7 +19,7 @@ const STICKY: u32 = 0o1000;
 
 /// Closes a data folder and what is stored in it, if it is there, and from here on all that this
 /// process makes.
-pub(crate) fn keep(data: &Path) {
+pub(crate) fn restrict(data: &Path) {
     let found = fs::metadata(data);
     let closed = closed(found.as_ref().map_or(0, Metadata::mode));
     let before = umask(Mode::RWXG | Mode::RWXO);

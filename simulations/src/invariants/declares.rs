@@ -58,7 +58,7 @@ impl Fact {
 /// The facts that the answers have established.
 #[derive(Debug)]
 pub struct Declares {
-    settled: BTreeMap<Fact, bool>,
+    established: BTreeMap<Fact, bool>,
     /// Facts in the order in which they were settled.
     order: Vec<Fact>,
     /// How far in `order` each node was checked.
@@ -72,7 +72,7 @@ impl Declares {
 
     pub(crate) fn new(nodes: usize) -> Self {
         Self {
-            settled: BTreeMap::new(),
+            established: BTreeMap::new(),
             order: Vec::new(),
             checked: vec![0; nodes],
             checks: 0,
@@ -80,14 +80,14 @@ impl Declares {
     }
 
     /// A client was told so.
-    pub fn settle(&mut self, fact: Fact, exists: bool) {
+    pub fn establish(&mut self, fact: Fact, exists: bool) {
         self.order.push(fact.clone());
-        self.settled.insert(fact, exists);
+        self.established.insert(fact, exists);
     }
 
     /// It may change from now on, or nobody knows any more.
-    pub fn unsettle(&mut self, fact: &Fact) {
-        self.settled.remove(fact);
+    pub fn doubt(&mut self, fact: &Fact) {
+        self.established.remove(fact);
     }
 
     pub(crate) fn node_up(&mut self, node: usize) {
@@ -110,14 +110,14 @@ impl Declares {
         let first = if everything { 0 } else { self.checked[node] };
         self.checked[node] = self.order.len();
         let facts: Vec<(&Fact, bool)> = if everything {
-            self.settled
+            self.established
                 .iter()
                 .map(|(fact, exists)| (fact, *exists))
                 .collect()
         } else {
             self.order[first..]
                 .iter()
-                .filter_map(|fact| Some((fact, *self.settled.get(fact)?)))
+                .filter_map(|fact| Some((fact, *self.established.get(fact)?)))
                 .collect()
         };
         self.checks += facts.len() as u64;
@@ -146,9 +146,9 @@ mod tests {
         let table = Table::new();
         let queue = Fact::Queue("q".into());
         let mut declares = Declares::new(1);
-        declares.settle(queue.clone(), false);
+        declares.establish(queue.clone(), false);
         declares.check_routing(0, &table, false).unwrap();
-        declares.settle(queue.clone(), true);
+        declares.establish(queue.clone(), true);
         assert!(
             declares
                 .check_routing(0, &table, false)
@@ -160,7 +160,7 @@ mod tests {
             declares.check_routing(0, &table, true).is_err(),
             "all facts are checked when asked for"
         );
-        declares.unsettle(&queue);
+        declares.doubt(&queue);
         declares.check_routing(0, &table, true).unwrap();
     }
 }

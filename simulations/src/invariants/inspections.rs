@@ -16,7 +16,7 @@ const NOBODY_ANSWERS: &str = "down or inaccessible";
 
 /// A question to a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Question {
+pub enum Inspection {
     /// How many messages are ready, and how many consumers there are.
     Count,
     /// To remove what is ready.
@@ -166,7 +166,7 @@ impl Inspected {
     pub fn answered(
         &mut self,
         before: Before,
-        asked: Question,
+        asked: Inspection,
         answer: &Answer,
     ) -> Result<(), String> {
         match answer {
@@ -179,11 +179,11 @@ impl Inspected {
             Answer::Refused(404, text) if text.contains(NOBODY_ANSWERS) => Ok(()),
             Answer::Refused(code, text) => {
                 let reason = match asked {
-                    Question::Count | Question::Purge => None,
-                    Question::Delete {
+                    Inspection::Count | Inspection::Purge => None,
+                    Inspection::Delete {
                         if_unused: true, ..
                     } => Some("in use"),
-                    Question::Delete {
+                    Inspection::Delete {
                         if_unused: false, ..
                     } => Some("not empty"),
                 };
@@ -200,14 +200,14 @@ impl Inspected {
     fn check_counts(&self, before: Before, ready: u64, consumers: u32) -> Result<(), String> {
         let Ready { least, most } = before.ready;
         if consumers == 0 {
-            return Err(self.says(Question::Count, "it has no consumers"));
+            return Err(self.says(Inspection::Count, "it has no consumers"));
         }
         if (least..=most).contains(&ready) {
             return Ok(());
         }
         let told =
             format!("it has {ready} ready messages, which must be between {least} and {most}");
-        Err(self.says(Question::Count, &told))
+        Err(self.says(Inspection::Count, &told))
     }
 
     /// A purge may say less than it did: its leader is lost, and the next one finds nothing.
@@ -219,7 +219,7 @@ impl Inspected {
             "{count} messages were purged, although {} at most were ready",
             before.ready.most
         );
-        Err(self.says(Question::Purge, &told))
+        Err(self.says(Inspection::Purge, &told))
     }
 
     /// The queue's messages are gone, but for those with the consumer or on its way there or back.
@@ -246,7 +246,7 @@ impl Inspected {
         ))
     }
 
-    fn says(&self, asked: Question, told: &str) -> String {
+    fn says(&self, asked: Inspection, told: &str) -> String {
         format!(
             "queue '{}' has a consumer, which holds {} messages; asked to {asked:?}, its leader said: {told}",
             self.queue,
@@ -300,7 +300,7 @@ mod tests {
         queue
     }
 
-    fn tell(queue: &mut Inspected, asked: Question, answer: Answer) -> Result<(), String> {
+    fn tell(queue: &mut Inspected, asked: Inspection, answer: Answer) -> Result<(), String> {
         let before = queue.before();
         queue.answered(before, asked, &answer)
     }
@@ -309,11 +309,11 @@ mod tests {
         Answer::Refused(code, text.to_owned())
     }
 
-    const UNUSED: Question = Question::Delete {
+    const UNUSED: Inspection = Inspection::Delete {
         if_unused: true,
         if_empty: false,
     };
-    const EMPTY: Question = Question::Delete {
+    const EMPTY: Inspection = Inspection::Delete {
         if_unused: false,
         if_empty: true,
     };
@@ -324,7 +324,7 @@ mod tests {
         let mut count = |ready, consumers| {
             tell(
                 &mut queue,
-                Question::Count,
+                Inspection::Count,
                 Answer::Counts(ready, consumers),
             )
         };
@@ -340,13 +340,14 @@ mod tests {
 
     #[test]
     fn a_purge_takes_what_is_ready_and_no_more() {
-        let purge = |count| tell(&mut inspected(), Question::Purge, Answer::Purged(count));
+        let purge = |count| tell(&mut inspected(), Inspection::Purge, Answer::Purged(count));
         purge(7).unwrap();
         purge(0).unwrap();
         assert!(purge(8).is_err());
         let mut queue = inspected();
-        tell(&mut queue, Question::Purge, Answer::Purged(6)).unwrap();
-        let mut count = |ready| tell(&mut queue, Question::Count, Answer::Counts(ready, 1)).is_ok();
+        tell(&mut queue, Inspection::Purge, Answer::Purged(6)).unwrap();
+        let mut count =
+            |ready| tell(&mut queue, Inspection::Count, Answer::Counts(ready, 1)).is_ok();
         // One was on its way, perhaps, and is lost with the leader, perhaps.
         assert!(count(0) && count(1) && !count(2));
         queue.delivered(id(4));
@@ -365,7 +366,7 @@ mod tests {
         queue.published(id(11));
         queue.published_unnamed();
         assert_eq!(queue.before().ready, Ready { least: 6, most: 8 });
-        tell(&mut queue, Question::Purge, Answer::Purged(5)).unwrap();
+        tell(&mut queue, Inspection::Purge, Answer::Purged(5)).unwrap();
         assert_eq!(queue.before().ready, Ready { least: 0, most: 3 });
     }
 
@@ -387,6 +388,6 @@ mod tests {
         assert!(tell(&mut queue, UNUSED, refused(406, "queue 'q' not empty")).is_err());
         tell(&mut queue, EMPTY, refused(406, "queue 'q' not empty")).unwrap();
         assert!(tell(&mut queue, EMPTY, refused(406, "queue 'q' in use")).is_err());
-        assert!(tell(&mut queue, Question::Purge, refused(406, "in use")).is_err());
+        assert!(tell(&mut queue, Inspection::Purge, refused(406, "in use")).is_err());
     }
 }

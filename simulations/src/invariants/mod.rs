@@ -27,7 +27,7 @@ pub use exclusives::Exclusives;
 pub use hash_ring::HashRing;
 pub use holds::Holds;
 pub use homes::Homes;
-pub use inspections::{Answer, Before, Inspected, Inspections, Question};
+pub use inspections::{Answer, Before, Inspected, Inspection, Inspections};
 pub use leaders::Leaders;
 pub use levels::Levels;
 pub use memory::Memory;

@@ -13,12 +13,16 @@ pub(super) async fn run(worker: &mut Worker) {
         .messages
         .exchange(&exchange, "x-consistent-hash");
     while let Some(client) = worker.connect().await {
-        let _ = keep(worker, client, &exchange).await;
+        let _ = watch_targets(worker, client, &exchange).await;
         worker.think().await;
     }
 }
 
-async fn keep(worker: &mut Worker, mut client: Client, exchange: &str) -> Result<(), Failure> {
+async fn watch_targets(
+    worker: &mut Worker,
+    mut client: Client,
+    exchange: &str,
+) -> Result<(), Failure> {
     client
         .declare_exchange(exchange, "x-consistent-hash", true)
         .await?;

@@ -6,7 +6,7 @@
 
 use super::Worker;
 use crate::client::{Client, Event, Failure};
-use crate::invariants::{Answer, Inspected, Inspections, Question};
+use crate::invariants::{Answer, Inspected, Inspection, Inspections};
 use crate::message::MessageId;
 use crate::oracle::Oracle;
 use std::cell::Cell;
@@ -102,13 +102,13 @@ impl Life {
         let asked = match worker.below(20) {
             0..=2 => return self.settle(worker).await,
             3..=5 => None,
-            6..=11 => Some(Question::Count),
-            12 | 13 => Some(Question::Purge),
-            14..=17 => Some(Question::Delete {
+            6..=11 => Some(Inspection::Count),
+            12 | 13 => Some(Inspection::Purge),
+            14..=17 => Some(Inspection::Delete {
                 if_unused: true,
                 if_empty: worker.chance(0.2),
             }),
-            _ if self.known.has_ready() => Some(Question::Delete {
+            _ if self.known.has_ready() => Some(Inspection::Delete {
                 if_unused: false,
                 if_empty: true,
             }),
@@ -173,15 +173,15 @@ impl Life {
     }
 
     /// Asks something, and holds the answer against what must be so. False if the connection is of no more use.
-    async fn ask(&mut self, client: &mut Client, asked: Question) -> Result<bool, Failure> {
+    async fn ask(&mut self, client: &mut Client, asked: Inspection) -> Result<bool, Failure> {
         let (queue, before) = (self.queue.clone(), self.known.before());
         let answer = self.while_listening(put(client, &queue, asked)).await?;
         let Ok(answer) = answer else {
-            self.is_unsure = asked == Question::Purge;
+            self.is_unsure = asked == Inspection::Purge;
             return Ok(false);
         };
         let is_refused = matches!(answer, Answer::Refused(..));
-        self.is_unsure = is_refused && asked == Question::Purge;
+        self.is_unsure = is_refused && asked == Inspection::Purge;
         if matches!(answer, Answer::Refused(404, _)) && self.oracle.is_calm_for(CALM) {
             let what = format!(
                 "asked to {asked:?}, queue '{queue}' answered {answer:?}, although nothing has happened since {:?}",
@@ -270,14 +270,14 @@ impl Life {
 }
 
 /// Puts a question. Only what ends the connection is a failure.
-async fn put(client: &mut Client, queue: &str, asked: Question) -> Result<Answer, Failure> {
+async fn put(client: &mut Client, queue: &str, asked: Inspection) -> Result<Answer, Failure> {
     let answer = match asked {
-        Question::Count => {
+        Inspection::Count => {
             let counts = client.count(queue).await;
             counts.map(|(ready, consumers)| Answer::Counts(ready, consumers))
         }
-        Question::Purge => client.purge(queue).await.map(Answer::Purged),
-        Question::Delete {
+        Inspection::Purge => client.purge(queue).await.map(Answer::Purged),
+        Inspection::Delete {
             if_unused,
             if_empty,
         } => {

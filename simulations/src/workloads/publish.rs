@@ -32,16 +32,16 @@ async fn publish(worker: &mut Worker, mut client: Client, bursts: usize) -> Resu
         for _ in 0..burst {
             client.publish(exchange, key, false).await?;
         }
-        settle(worker, &mut client, WINDOW).await?;
+        await_confirms(worker, &mut client, WINDOW).await?;
         worker.think().await;
         tokio::time::sleep(PAUSE).await;
     }
-    settle(worker, &mut client, 0).await?;
+    await_confirms(worker, &mut client, 0).await?;
     client.close().await
 }
 
 /// Waits until at most so many publishes are unconfirmed.
-async fn settle(worker: &Worker, client: &mut Client, most: usize) -> Result<(), Failure> {
+async fn await_confirms(worker: &Worker, client: &mut Client, most: usize) -> Result<(), Failure> {
     while client.unconfirmed() > most || most > 0 {
         let wait = if client.unconfirmed() > most {
             Duration::from_secs(30)

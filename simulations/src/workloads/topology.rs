@@ -114,12 +114,12 @@ impl Step<'_> {
         format!("t.{}.{letter}{}", self.worker.host, self.own.names)
     }
 
-    fn settle(&self, fact: Fact, exists: bool) {
-        self.worker.oracle.state().declares.settle(fact, exists);
+    fn establish(&self, fact: Fact, exists: bool) {
+        self.worker.oracle.state().declares.establish(fact, exists);
     }
 
-    fn unsettle(&self, fact: &Fact) {
-        self.worker.oracle.state().declares.unsettle(fact);
+    fn doubt(&self, fact: &Fact) {
+        self.worker.oracle.state().declares.doubt(fact);
     }
 
     async fn declare_exchange(&mut self, client: &mut Client) -> Result<(), Failure> {
@@ -141,7 +141,7 @@ impl Step<'_> {
         self.note_refusal(&result, Fact::Exchange(exchange.name.clone()));
         result?;
         if exchange.durable {
-            self.settle(Fact::Exchange(exchange.name.clone()), true);
+            self.establish(Fact::Exchange(exchange.name.clone()), true);
         }
         self.own.exchanges.push(exchange);
         Ok(())
@@ -159,7 +159,7 @@ impl Step<'_> {
             durable: self.worker.chance(0.75),
             made: self.worker.oracle.now(),
         };
-        self.unsettle(&Fact::Queue(queue.name.clone()));
+        self.doubt(&Fact::Queue(queue.name.clone()));
         let result = client
             .declare_queue(&queue.name, queue.durable, false)
             .await;
@@ -167,7 +167,7 @@ impl Step<'_> {
         self.note_refusal(&result, Fact::Queue(queue.name.clone()));
         result?;
         if queue.durable {
-            self.settle(Fact::Queue(queue.name.clone()), true);
+            self.establish(Fact::Queue(queue.name.clone()), true);
         }
         self.own.queues.push(queue);
         Ok(())
@@ -190,7 +190,7 @@ impl Step<'_> {
             queue: queue.name.clone(),
             key: (*self.worker.pick(keys)).to_owned(),
         };
-        self.unsettle(&bound.fact());
+        self.doubt(&bound.fact());
         let result = client.bind(&bound.queue, &bound.exchange, &bound.key).await;
         self.expect(
             &result,
@@ -209,7 +209,7 @@ impl Step<'_> {
             return result;
         }
         if durable {
-            self.settle(bound.fact(), true);
+            self.establish(bound.fact(), true);
         }
         if !self.knows(&bound) {
             self.own.bindings.push(bound);
@@ -225,7 +225,7 @@ impl Step<'_> {
     /// An object that was not there, and is refused since no majority took it, is never made.
     fn note_refusal(&self, result: &Result<(), Failure>, fact: Fact) {
         if let Err(Failure::ConnectionClosed(NOT_AGREED, _)) = result {
-            self.settle(fact, false);
+            self.establish(fact, false);
         }
     }
 
@@ -233,7 +233,7 @@ impl Step<'_> {
         let place = self.worker.below(self.own.bindings.len());
         let bound = self.own.bindings.swap_remove(place);
         let durable = self.is_durable(&bound);
-        self.unsettle(&bound.fact());
+        self.doubt(&bound.fact());
         let result = client
             .unbind(&bound.queue, &bound.exchange, &bound.key)
             .await;
@@ -249,7 +249,7 @@ impl Step<'_> {
             self.retire_exchange(&bound.exchange);
             return Err(failure);
         }
-        self.settle(bound.fact(), false);
+        self.establish(bound.fact(), false);
         Ok(())
     }
 
@@ -264,14 +264,16 @@ impl Step<'_> {
             .map(Bound::fact)
             .chain([Fact::Queue(queue.name.clone())])
             .collect();
-        facts.iter().for_each(|fact| self.unsettle(fact));
+        facts.iter().for_each(|fact| self.doubt(fact));
         let result = client.delete_queue(&queue.name).await;
         self.expect(&result, true, "delete", &queue.name, client.node());
         if let Err(failure) = result {
             self.retire_queue(&queue.name);
             return Err(failure);
         }
-        facts.into_iter().for_each(|fact| self.settle(fact, false));
+        facts
+            .into_iter()
+            .for_each(|fact| self.establish(fact, false));
         self.own.bindings.retain(|bound| bound.queue != queue.name);
         self.own.free.push(queue.name);
         Ok(())
@@ -280,7 +282,7 @@ impl Step<'_> {
     async fn delete_exchange(&mut self, client: &mut Client) -> Result<(), Failure> {
         let place = self.worker.below(self.own.exchanges.len());
         let name = self.own.exchanges[place].name.clone();
-        self.unsettle(&Fact::Exchange(name.clone()));
+        self.doubt(&Fact::Exchange(name.clone()));
         let facts: Vec<Fact> = self
             .own
             .bindings
@@ -294,7 +296,9 @@ impl Step<'_> {
         let result = client.delete_exchange(&name).await;
         self.expect(&result, true, "delete", &name, client.node());
         result?;
-        facts.into_iter().for_each(|fact| self.settle(fact, false));
+        facts
+            .into_iter()
+            .for_each(|fact| self.establish(fact, false));
         Ok(())
     }
 
@@ -347,19 +351,19 @@ impl Step<'_> {
         exchanges
             .iter()
             .for_each(|exchange| self.retire_exchange(exchange));
-        self.unsettle(&Fact::Queue(name.to_owned()));
+        self.doubt(&Fact::Queue(name.to_owned()));
         self.own.queues.retain(|queue| queue.name != name);
     }
 
     fn retire_exchange(&mut self, name: &str) {
-        self.unsettle(&Fact::Exchange(name.to_owned()));
+        self.doubt(&Fact::Exchange(name.to_owned()));
         for bound in self
             .own
             .bindings
             .iter()
             .filter(|bound| bound.exchange == name)
         {
-            self.unsettle(&bound.fact());
+            self.doubt(&bound.fact());
         }
         self.own.bindings.retain(|bound| bound.exchange != name);
         self.own.exchanges.retain(|exchange| exchange.name != name);

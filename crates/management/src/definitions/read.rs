@@ -230,7 +230,10 @@ impl Reader<'_> {
                 continue;
             };
             let mut body = Body(fields);
-            match self.settle(list, &mut body).and_then(|()| read(&body)) {
+            match self
+                .put_in_vhost(list, &mut body)
+                .and_then(|()| read(&body))
+            {
                 Ok(one) => all.push(one),
                 Err(error) => {
                     let error = error.within(&format!("{place}{}", names(list, &body)));
@@ -243,7 +246,7 @@ impl Reader<'_> {
     }
 
     /// Puts an item into the virtual host that all belongs to, if there is one.
-    fn settle(&self, list: &str, item: &mut Body) -> Result<(), Error> {
+    fn put_in_vhost(&self, list: &str, item: &mut Body) -> Result<(), Error> {
         if let Some(vhost) = self.vhost {
             let fields = &mut item.0;
             match fields.get("vhost") {

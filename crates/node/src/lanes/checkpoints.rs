@@ -88,8 +88,8 @@ impl Lane {
             let _ = done.send(Err(StorageError::Closed));
             return;
         };
-        let held = Arc::new(());
-        hosted.views.push(Arc::downgrade(&held));
+        let pin = Arc::new(());
+        hosted.views.push(Arc::downgrade(&pin));
         let sessions = hosted.state.sessions();
         let sessions = state_keys::encode_sessions(sessions.filter(|_| !planted!(DedupLostInView)));
         let mut first = VecDeque::new();
@@ -121,7 +121,7 @@ impl Lane {
             extents: VecDeque::new(),
             queue: QueueId::default(),
             ready: first,
-            _held: held,
+            _pin: pin,
         };
         let _ = done.send(Ok(Box::new(view)));
     }
@@ -442,7 +442,7 @@ struct View {
     queue: QueueId,
     ready: VecDeque<Result<(Bytes, Bytes), StorageError>>,
     /// While it is there, nothing goes from log or store that the view refers to.
-    _held: Arc<()>,
+    _pin: Arc<()>,
 }
 
 impl View {

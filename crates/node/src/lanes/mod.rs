@@ -4,8 +4,9 @@
 //! each of its shards that this node leads. A turn takes the messages that have come, gives each to
 //! its leader, and carries out what they ask for. Then the lane sleeps until the next message, or
 //! the moment that a leader has named.
-//! Invariant: nothing waits inside a turn. A message about a queue that the table does not have yet
-//! is put aside ([`early`]); any other queue that the table lacks is deleted.
+//! Invariant: a turn waits for no other task or node; it may read stored records, and write a
+//! checkpoint without syncing it. A message about a queue that the table does not have yet is put
+//! aside ([`early`]); any other queue that the table lacks is deleted.
 
 mod checkpoints;
 mod dead_letters;

@@ -40,7 +40,7 @@ impl Hosted {
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         // Settled messages are freed by a checkpoint only, however small the entries that settle
         // them.
-        self.bytes_since_checkpoint += u64::from(bytes) + self.state.take_settled_bytes();
+        self.bytes_since_checkpoint += u64::from(bytes) + self.state.take_removed_bytes();
         let bytes = bytes.saturating_add(ENTRY_COST);
         self.log_bytes += u64::from(bytes);
         self.log.push_back((index, bytes));

@@ -353,4 +353,37 @@ mod tests {
         assert!(part(ShardId(1), 0x100, POSITION).as_slice() >= &end[..]);
         assert_eq!(behind(vec![1, 0xff]), Bytes::from_static(&[2]));
     }
+
+    #[test]
+    fn keys_and_sessions_keep_their_bytes() {
+        let (shard, queue) = (ShardId(1), QueueId(3));
+        let number = |n: u8| [0, 0, 0, 0, 0, 0, 0, n];
+        let generation = |rest: &[u8]| [b"\0\x01g\0\0\0\x02", rest].concat();
+        assert_eq!(
+            message_key(shard, 2, queue, 4),
+            [&[0, 1, 0, 0, 0, 2][..], &number(3), &number(4)].concat()
+        );
+        assert_eq!(
+            queue_key(shard, 2, queue),
+            [&generation(b"q")[..], &number(3)].concat()
+        );
+        assert_eq!([SESSIONS, REFUSALS, MESSAGE, APPLIED], *b"srma");
+        let put = |key: &[u8], value: &[u8]| Write::Put(key.to_vec().into(), value.to_vec().into());
+        assert_eq!(
+            put_position(shard, 2, 5, &[9]),
+            [
+                put(&generation(b"p"), &[0, 0, 0, 0, 0, 0, 0, 5, 9]),
+                put(b"\0\x01c", &[0, 0, 0, 2])
+            ]
+        );
+        let session = SessionId {
+            node: NodeId(6),
+            incarnation: Incarnation(7),
+            number: 8,
+        };
+        assert_eq!(
+            encode_sessions([(session, 9)].into_iter()),
+            [&[1][..], &[6, 7, 8, 9].map(number).concat()].concat()
+        );
+    }
 }

@@ -152,14 +152,13 @@ impl Node {
     pub(crate) async fn ask<T: DeserializeOwned>(
         self: &Arc<Self>,
         node: NodeId,
-        question: &Inquiry,
+        inquiry: &Inquiry,
         until: Instant,
     ) -> Option<T> {
         let bytes = if node == self.id() {
-            self.answer_own(serde_json::to_value(question).ok()?)
-                .await?
+            self.answer_own(serde_json::to_value(inquiry).ok()?).await?
         } else {
-            let frame = Frame::new(Bytes::new(), serde_json::to_vec(question).ok()?);
+            let frame = Frame::new(Bytes::new(), serde_json::to_vec(inquiry).ok()?);
             let left = until.saturating_duration_since(Instant::now());
             self.ask_peer(node, frame, left).await?.bulk.to_vec()
         };

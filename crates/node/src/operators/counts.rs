@@ -106,11 +106,11 @@ impl Operators<'_> {
             if changing.is_empty() || begun.elapsed() >= patience {
                 return counts;
             }
-            let is_settled = |(shard, last): &(ShardId, Option<Leader>)| {
+            let has_new_leader = |(shard, last): &(ShardId, Option<Leader>)| {
                 let now = self.node.leaders().get(*shard);
                 now.is_some() && now != *last
             };
-            while !changing.iter().all(is_settled) && begun.elapsed() < patience {
+            while !changing.iter().all(has_new_leader) && begun.elapsed() < patience {
                 tokio::time::sleep(LOOK_AFTER).await;
             }
         }

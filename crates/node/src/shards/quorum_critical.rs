@@ -54,7 +54,7 @@ impl InNeed {
 
 impl Placement<'_> {
     /// Whether all other nodes are up and linked, and every group has a majority without this one that has everything. False where that cannot be known.
-    pub async fn is_dispensable(self) -> bool {
+    pub async fn others_can_go_on(self) -> bool {
         let linked = self.node.linked();
         {
             let table = self.node.metadata().table().read();

@@ -169,8 +169,8 @@ impl Index {
         }
     }
 
-    /// Messages are settled: removes those of `position..position + count` that are there, and returns how many that were.
-    pub fn settle(&mut self, position: u64, count: u32) -> u32 {
+    /// Removes the messages of `position..position + count` that are there, and returns how many that were.
+    pub fn remove(&mut self, position: u64, count: u32) -> u32 {
         let end = position.saturating_add(u64::from(count));
         let mut at = self.extents.partition_point(|e| e.end() <= position);
         let mut removed = 0;
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn agrees_with_a_plain_set_whatever_is_settled() {
+    fn agrees_with_a_plain_set_whatever_is_removed() {
         let mut random = 0x1234_5678_9abc_def1u64;
         let mut next = |below: u64| {
             random ^= random << 13;
@@ -384,7 +384,7 @@ mod tests {
                             .range(first..first + u64::from(count))
                             .copied()
                             .collect();
-                        assert_eq!(index.settle(first, count) as usize, expected.len());
+                        assert_eq!(index.remove(first, count) as usize, expected.len());
                         model.retain(|p| !expected.contains(p));
                     }
                     3 => {
@@ -398,7 +398,7 @@ mod tests {
                             .range(first..first + u64::from(count))
                             .copied()
                             .collect();
-                        assert_eq!(index.settle(first, count) as usize, expected.len());
+                        assert_eq!(index.remove(first, count) as usize, expected.len());
                         model.retain(|p| !expected.contains(p));
                     }
                 }
@@ -433,7 +433,7 @@ mod tests {
         let first = index.arrive(1, 1, at(1));
         for entry in 2..10_000 {
             let position = index.arrive(3, 30, at(entry));
-            index.settle(position, 3);
+            index.remove(position, 3);
         }
         assert_eq!((index.live(), index.first()), (1, first));
         assert!(index.extents.len() < 200, "{}", index.extents.len());
@@ -445,7 +445,7 @@ mod tests {
         for entry in 1..=100_000 {
             index.arrive(1, 10, at(entry));
         }
-        index.settle(50_000, 7);
+        index.remove(50_000, 7);
         assert_eq!(index.moved_to_store(99_990).len(), 99_990 - 7);
         assert!(index.extents.len() < 50, "{}", index.extents.len());
         assert_eq!((index.live(), index.bytes()), (99_993, 999_930));
@@ -467,7 +467,7 @@ mod tests {
         assert_eq!((index.returns(first), index.returns(first + 9)), (2, 0));
         let back = Index::decode(&index.encode()).unwrap();
         assert_eq!(back.returns(first), 2);
-        index.settle(first, 1);
+        index.remove(first, 1);
         assert_eq!(index.returns(first), 0);
     }
 
@@ -476,7 +476,7 @@ mod tests {
         let mut index = Index::default();
         index.arrive(100, 2, at(1));
         index.arrive(100, 2, at(2));
-        index.settle(50, 3);
+        index.remove(50, 3);
         index.put_back(7);
         let bytes = index.encode();
         for end in 0..bytes.len() {

@@ -30,9 +30,9 @@ impl Leader {
                     self.arrived(payload, &run, (position, at_ms), turn);
                     reached.push(run.queue);
                 }
-                Effect::Settled(span) => {
+                Effect::Removed(span) => {
                     self.with(span.queue, turn, |served, _| {
-                        served.queue.settled(positions(span))
+                        served.queue.removed(positions(span))
                     });
                 }
                 Effect::Marked(span, mark) => {

@@ -59,14 +59,14 @@ impl Proposals {
 
     /// A change of a queue, as a cluster of this level reads it.
     pub(super) fn change(&mut self, queue: QueueId, change: Change, level: Level) {
-        if let Change::Settled(_, cause) | Change::Marked(_, _, cause) = change
+        if let Change::Removed(_, cause) | Change::Marked(_, _, cause) = change
             && level >= Level::CAUSES
         {
             self.pending.cause(cause);
         }
         match change {
-            Change::Settled(run, _) => {
-                spans(queue, run).for_each(|span| self.lazily().settled(&span))
+            Change::Removed(run, _) => {
+                spans(queue, run).for_each(|span| self.lazily().removed(&span))
             }
             // Only a cluster that has marks leads to any other state.
             Change::Marked(run, mark, _)

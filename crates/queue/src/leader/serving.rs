@@ -55,7 +55,7 @@ impl Leader {
         let inherited = state
             .queues()
             .map(|(id, index)| (id, index.delivered_to().min(index.next())))
-            .filter(|(_, position)| *position > 0 && !planted!(TouchedIgnored));
+            .filter(|(_, position)| *position > 0 && !planted!(DeliveredToIgnored));
         let used = state
             .queues()
             .filter(|(_, index)| index.delivered_to() == IN_USE);

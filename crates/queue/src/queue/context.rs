@@ -56,7 +56,7 @@ pub(crate) struct Delivery<'a> {
 /// A change that the log of a replicated queue is to have.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
-    Settled(Range<u64>, Cause),
+    Removed(Range<u64>, Cause),
     Marked(Range<u64>, Mark, Cause),
     Paused(bool),
     Active(ConsumerId),

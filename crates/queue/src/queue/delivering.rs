@@ -163,7 +163,7 @@ impl Queue {
         let to = self.consumers.get(index).id;
         let len = send(to, (seen.position, record), (false, None), context);
         if !self.delivered(index, seen, len, context.now_ms()) {
-            self.log(Change::Settled(
+            self.log(Change::Removed(
                 seen.position..seen.position + 1,
                 Cause::Taken,
             ));

@@ -260,6 +260,6 @@ impl Queue {
         if !self.marks.is_empty() {
             self.marks.remove(&position);
         }
-        self.log(Change::Settled(position..position + 1, cause));
+        self.log(Change::Removed(position..position + 1, cause));
     }
 }

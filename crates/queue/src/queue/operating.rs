@@ -81,7 +81,7 @@ impl Queue {
             self.marks
                 .extract_if(run.clone(), |_, _| true)
                 .for_each(drop);
-            self.log(Change::Settled(run, Cause::Purged));
+            self.log(Change::Removed(run, Cause::Purged));
         }
         let mut delayed: Vec<u64> = delayed.into_iter().map(|(_, position)| position).collect();
         delayed.sort_unstable();
@@ -162,7 +162,7 @@ impl Queue {
                 Shelf::Parked => self.dead().unpark(position),
             };
             if was_there {
-                self.remove(position, Cause::Removed);
+                self.remove(position, Cause::ByOperator);
                 removed += 1;
             }
         }

@@ -171,7 +171,7 @@ impl Queue {
     }
 
     /// The log has applied that these messages are gone. A read may have brought them back in.
-    pub(crate) fn settled(&mut self, positions: Range<u64>) {
+    pub(crate) fn removed(&mut self, positions: Range<u64>) {
         if self.replicated.as_ref().is_some_and(|r| r.read_bytes > 0) {
             self.records.release_run(positions);
         }
@@ -189,7 +189,7 @@ impl Queue {
             return;
         };
         match (changes.last_mut(), &change) {
-            (Some(Change::Settled(last, of_last)), Change::Settled(run, cause))
+            (Some(Change::Removed(last, of_last)), Change::Removed(run, cause))
                 if last.end == run.start && of_last == cause =>
             {
                 last.end = run.end;

@@ -81,25 +81,25 @@ fn step(
     group: u64,
     edition: u64,
     draw: &mut Draw,
-    held: &mut Group,
+    known: &mut Group,
     answers: &mut Answers,
 ) {
     let log = storage.log();
-    let last = held.last();
+    let last = known.last();
     match draw.below(10) {
         0 => {
             let last_kept = last.saturating_sub(draw.below(60));
-            held.entries.split_off(&(last_kept + 1));
+            known.entries.split_off(&(last_kept + 1));
             log.truncate_after(group, last_kept, answers.done());
         }
         1 => {
-            let through = held.purged_through + draw.below(50);
-            held.purged_through = through;
-            held.entries = held.entries.split_off(&(through + 1));
+            let through = known.purged_through + draw.below(50);
+            known.purged_through = through;
+            known.entries = known.entries.split_off(&(through + 1));
             log.purge(group, through, answers.done());
         }
         2 => {
-            held.record = Some(contents(group, edition, edition));
+            known.record = Some(contents(group, edition, edition));
             log.put_record(
                 group,
                 "record",
@@ -114,7 +114,7 @@ fn step(
                     bytes: contents(group, index, edition),
                 })
                 .collect();
-            held.entries.extend(
+            known.entries.extend(
                 entries
                     .iter()
                     .map(|entry| (entry.index, entry.bytes.clone())),
@@ -124,41 +124,41 @@ fn step(
     }
 }
 
-fn compare_range(storage: &dyn Storage, group: u64, draw: &mut Draw, held: &Group, seed: u64) {
-    let from = held.purged_through.saturating_sub(5) + draw.below(40);
+fn compare_range(storage: &dyn Storage, group: u64, draw: &mut Draw, known: &Group, seed: u64) {
+    let from = known.purged_through.saturating_sub(5) + draw.below(40);
     let until = from + draw.below(40);
     let read = storage.log().read(group, from, until, usize::MAX).unwrap();
     assert_eq!(
         read,
-        expected(held, from, until),
+        expected(known, from, until),
         "seed {seed}, group {group}, {from}..{until}"
     );
 }
 
 fn compare_all(storage: &Arc<dyn Storage>, model: &Model, seed: u64) {
     let log = storage.log();
-    for (group, held) in &model.groups {
+    for (group, known) in &model.groups {
         let bounds = log.bounds(*group).unwrap();
         assert_eq!(
             (bounds.purged_through, bounds.last),
-            (held.purged_through, held.last()),
+            (known.purged_through, known.last()),
             "seed {seed}, group {group}"
         );
         assert_eq!(
             all(&*log, *group),
-            expected(held, 0, u64::MAX),
+            expected(known, 0, u64::MAX),
             "seed {seed}, group {group}"
         );
         assert_eq!(
             log.get_record(*group, "record").unwrap(),
-            held.record,
+            known.record,
             "seed {seed}, group {group}"
         );
     }
 }
 
-fn expected(held: &Group, from: u64, until: u64) -> Vec<LogEntry> {
-    let entries = held.entries.range(from..until);
+fn expected(known: &Group, from: u64, until: u64) -> Vec<LogEntry> {
+    let entries = known.entries.range(from..until);
     entries
         .map(|(index, bytes)| LogEntry {
             index: *index,

@@ -120,10 +120,10 @@ impl Logs {
     ) -> Result<Vec<LogEntry>, StorageError> {
         let (mut entries, mut bytes) = (Vec::new(), 0usize);
         let first = from.max(self.bounds(group).first());
-        let Some(held) = self.groups.get(&group).filter(|_| first < until) else {
+        let Some(known) = self.groups.get(&group).filter(|_| first < until) else {
             return Ok(entries);
         };
-        for (index, (at, stored)) in (first..).zip(held.entries.range(first..until)) {
+        for (index, (at, stored)) in (first..).zip(known.entries.range(first..until)) {
             if *at != index {
                 let place = Place::LogEntry { group, index };
                 return Err(StorageError::Corrupt {
@@ -171,8 +171,8 @@ impl Logs {
     pub(super) fn places(&self) -> Vec<(u64, u64, usize)> {
         let groups = self.groups.iter();
         groups
-            .flat_map(|(group, held)| {
-                let entries = held.entries.iter();
+            .flat_map(|(group, known)| {
+                let entries = known.entries.iter();
                 entries.map(|(index, stored)| (*group, *index, stored.len()))
             })
             .collect()

@@ -255,14 +255,14 @@ mod tests {
         let mut asked = Vec::new();
         let sum = to_the_end(Some(json!({"count": 10})), |query, body| {
             asked.push(json!([query, body]));
-            Ok(answers.pop().unwrap())
+            Ok(answers.pop().unwrap_or_default())
         });
         assert_eq!(
             json!(asked),
             json!([[[], {"count": 10}], [[["from", "here"]], {"count": 7}]])
         );
         assert_eq!(
-            sum.unwrap(),
+            sum.unwrap_or_default(),
             json!({"messages": 7, "more": false, "queues": {"a": 3, "b": 1, "c": 3}})
         );
     }

@@ -160,8 +160,8 @@ async fn a_term_in_which_an_entry_was_refused_is_given_up() {
                 .propose(SHARD, term, bytes(&format!("{round} 0")))
         );
         eventually("it is applied", || {
-            let (_, keeper) = world.nodes[&old].running.as_ref().unwrap();
-            (keeper.seen.lock().entries.len() == round + 1).then_some(())
+            let (_, replica) = world.nodes[&old].running.as_ref().unwrap();
+            (replica.seen.lock().entries.len() == round + 1).then_some(())
         })
         .await;
         world.isolate(old);

@@ -4,7 +4,7 @@ mod changes;
 mod disks;
 mod failover;
 mod faults;
-mod keeper;
+mod list_replica;
 mod net;
 mod restarts;
 mod world;

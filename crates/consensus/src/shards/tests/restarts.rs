@@ -121,11 +121,11 @@ async fn a_state_that_does_not_fit_its_log_is_refused() {
     let storage = std::sync::Arc::new(world.nodes[&1].disk.open());
     let config = crate::ShardsConfig::new(warren_model::NodeId(1), 1);
     let shards = crate::Shards::new(config, crate::Editions::unwitnessed(storage));
-    // A keeper of nothing.
+    // A replica of nothing.
     let other = warren_storage::memory::Disk::new();
     let empty = warren_storage::Storage::state(&other.open());
-    let keeper = super::keeper::Keeper::open(SHARD, empty);
-    let error = shards.open(SHARD, keeper, None).await.unwrap_err();
+    let replica = super::list_replica::ListReplica::open(SHARD, empty);
+    let error = shards.open(SHARD, replica, None).await.unwrap_err();
     assert!(
         error.to_string().contains("its log begins behind"),
         "{error}"

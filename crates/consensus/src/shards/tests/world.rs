@@ -10,7 +10,7 @@ use warren_model::{NodeId, ShardId};
 use warren_storage::memory::{Completion, Disk};
 use warren_storage::{LogStore, Storage};
 
-use super::keeper::{Keeper, Seen};
+use super::list_replica::{ListReplica, Seen};
 use super::net::Net;
 use crate::{Editions, Shards, ShardsConfig};
 
@@ -28,7 +28,7 @@ pub(super) struct Node {
     pub(super) disk: Disk,
     /// As its process has it.
     pub(super) log: Option<Arc<dyn LogStore>>,
-    pub(super) running: Option<(Shards, Arc<Keeper>)>,
+    pub(super) running: Option<(Shards, Arc<ListReplica>)>,
 }
 
 fn disk() -> Disk {
@@ -85,23 +85,23 @@ impl World {
         });
         let storage = Arc::new(entry.disk.open());
         entry.log = Some(storage.log());
-        let keeper = Keeper::open(SHARD, storage.state());
+        let replica = ListReplica::open(SHARD, storage.state());
         let mut config = ShardsConfig::new(NodeId(node), seed);
         config.catch_up_deadline = Duration::from_secs(3);
         let shards = Shards::new(config, Editions::unwitnessed(storage));
         self.net.add(NodeId(node), &shards);
         shards
-            .open(SHARD, keeper.clone(), found.map(ids))
+            .open(SHARD, replica.clone(), found.map(ids))
             .await
             .unwrap();
-        entry.running = Some((shards, keeper));
+        entry.running = Some((shards, replica));
     }
 
     /// Opens the shard on a running node where it was closed.
     pub(super) async fn reopen(&mut self, node: u64) {
         let entry = self.nodes.get_mut(&node).unwrap();
-        let (shards, keeper) = entry.running.as_mut().unwrap();
-        shards.open(SHARD, keeper.clone(), None).await.unwrap();
+        let (shards, replica) = entry.running.as_mut().unwrap();
+        shards.open(SHARD, replica.clone(), None).await.unwrap();
     }
 
     /// Kills a node's process; the disk keeps what it has.
@@ -143,8 +143,8 @@ impl World {
 
     /// The term that a node was told to lead in.
     pub(super) fn leading(&self, node: u64) -> Option<u64> {
-        let (_, keeper) = self.nodes[&node].running.as_ref().unwrap();
-        keeper.seen.lock().leading()
+        let (_, replica) = self.nodes[&node].running.as_ref().unwrap();
+        replica.seen.lock().leading()
     }
 
     pub(super) fn running(&self) -> Vec<u64> {
@@ -180,9 +180,9 @@ impl World {
         loop {
             let (leader, term) = self.leader().await;
             if self.at(leader).propose(SHARD, term, bytes(payload)) {
-                let (_, keeper) = self.nodes[&leader].running.as_ref().unwrap();
+                let (_, replica) = self.nodes[&leader].running.as_ref().unwrap();
                 let applied = eventually("it is applied or lost", || {
-                    let seen = keeper.seen.lock();
+                    let seen = replica.seen.lock();
                     let newest = seen.entries.iter().rev().take(100);
                     let applied = newest.into_iter().any(|(_, _, p)| p == payload);
                     (applied || seen.leading() != Some(term)).then_some(applied)
@@ -200,8 +200,8 @@ impl World {
     pub(super) async fn equal(&self, nodes: &[u64]) -> Vec<(u64, u64, Bytes)> {
         eventually("all have applied the same", || {
             let last = |node: &u64| {
-                let (_, keeper) = self.nodes[node].running.as_ref().unwrap();
-                keeper.seen.lock().last
+                let (_, replica) = self.nodes[node].running.as_ref().unwrap();
+                replica.seen.lock().last
             };
             let first = last(&nodes[0]);
             nodes.iter().all(|node| last(node) == first).then_some(())

@@ -213,7 +213,7 @@ fn before_level_3_nothing_is_written_that_older_nodes_cannot_read() {
         assert!(
             matches!(
                 op,
-                Ok(Op::Batch(_) | Op::Settled(_) | Op::Returned(..) | Op::DeliveredTo(..))
+                Ok(Op::Batch(_) | Op::Removed(_) | Op::Returned(..) | Op::DeliveredTo(..))
             ),
             "{op:?}"
         );

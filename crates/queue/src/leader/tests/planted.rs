@@ -29,7 +29,7 @@ fn each_planted_bug_fails_a_test() {
         RefusalsForgotten,
         RequeueAtTail,
         StaleLeaderDelivers,
-        TouchedIgnored,
+        DeliveredToIgnored,
     ];
     missed.retain(|bug| {
         let mut tests = Command::new(std::env::current_exe().unwrap());

@@ -109,7 +109,7 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         Command::ListParameters(Vhost { vhost }) => {
             let path = "/api/parameters";
             let mut answer = context.client.get(path, &[])?;
-            keep(&mut answer, |row| row["vhost"] == *vhost);
+            retain(&mut answer, |row| row["vhost"] == *vhost);
             show(context, options, &answer, path, &columns::PARAMETERS, &[])
         }
         Command::ListGlobalParameters => {
@@ -263,17 +263,17 @@ fn list_queues(context: &Context, options: &Options, queues: &Queues) -> Result<
     let mut answer = context.client.get(&path, &[])?;
     if queues.local {
         let overview = context.client.get("/api/overview", &[])?;
-        keep(&mut answer, |queue| queue["node"] == overview["node"]);
+        retain(&mut answer, |queue| queue["node"] == overview["node"]);
     }
     if queues.online || queues.offline {
-        keep(&mut answer, |queue| {
+        retain(&mut answer, |queue| {
             (queue["state"] == "running") == queues.online
         });
     }
     show(context, options, &answer, &path, &columns::QUEUES, shown)
 }
 
-fn keep(rows: &mut serde_json::Value, wanted: impl Fn(&serde_json::Value) -> bool) {
+fn retain(rows: &mut serde_json::Value, wanted: impl Fn(&serde_json::Value) -> bool) {
     if let Some(rows) = rows.as_array_mut() {
         rows.retain(wanted);
     }

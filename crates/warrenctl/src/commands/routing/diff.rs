@@ -106,7 +106,7 @@ fn narrowed(mut answer: Value, names: &[String]) -> Result<Value, Failure> {
         )));
     }
     let wanted = |name: &Value| name.as_str().is_some_and(|n| names.iter().any(|w| w == n));
-    let keep = |list: &mut Value| {
+    let retain = |list: &mut Value| {
         if let Some(list) = list.as_array_mut() {
             list.retain(&wanted);
         }
@@ -116,8 +116,8 @@ fn narrowed(mut answer: Value, names: &[String]) -> Result<Value, Failure> {
     }
     if let Some(differences) = answer["differences"].as_array_mut() {
         for row in differences.iter_mut() {
-            keep(&mut row["present_on"]);
-            keep(&mut row["absent_on"]);
+            retain(&mut row["present_on"]);
+            retain(&mut row["absent_on"]);
         }
         let some = |list: &Value| list.as_array().is_some_and(|list| !list.is_empty());
         differences.retain(|row| some(&row["present_on"]) && some(&row["absent_on"]));

@@ -1,4 +1,4 @@
-//! A keeper of a shard's state, as a node has one: a task with a channel, a state that is a list, checkpoints in a store.
+//! A replica of a shard's state, as a node has one: a task with a channel, a state that is a list, checkpoints in a store.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use warren_storage::{Scan, Space, StateStore, StorageError, Write};
 
 use crate::{Committed, Leadership, Replica};
 
-/// The calls that a keeper got and its state, in the order of its channel.
+/// The calls that a replica got and its state, in the order of its channel.
 #[derive(Default, Clone, Debug)]
 pub(super) struct Seen {
     /// Payloads with their index and term, of the state's whole life.
@@ -36,7 +36,7 @@ impl Seen {
     }
 }
 
-pub(super) struct Keeper {
+pub(super) struct ListReplica {
     shard: ShardId,
     store: Arc<dyn StateStore>,
     calls: mpsc::UnboundedSender<Call>,
@@ -70,7 +70,7 @@ fn restored((key, value): (Bytes, Bytes)) -> (u64, u64, Bytes) {
     (number(&key), number(&value[..8]), value.slice(8..))
 }
 
-impl Keeper {
+impl ListReplica {
     pub(super) fn open(shard: ShardId, store: Arc<dyn StateStore>) -> Arc<Self> {
         let mut seen = Seen::default();
         let (from, until) = (key(shard, b'e', &[]), key(shard, b'f', &[]));
@@ -87,7 +87,7 @@ impl Keeper {
         }
         let (calls, mut received) = mpsc::unbounded_channel();
         let seen = Arc::new(Mutex::new(seen));
-        let keeper = Arc::new(Self {
+        let replica = Arc::new(Self {
             shard,
             store: Arc::clone(&store),
             calls,
@@ -98,7 +98,7 @@ impl Keeper {
                 handle(shard, &*store, &seen, call);
             }
         });
-        keeper
+        replica
     }
 
     fn call<T: Send + 'static>(
@@ -209,7 +209,7 @@ fn handle(shard: ShardId, store: &dyn StateStore, seen: &Mutex<Seen>, call: Call
     }
 }
 
-impl Replica for Keeper {
+impl Replica for ListReplica {
     fn position(&self) -> Result<Option<Bytes>, StorageError> {
         self.store.get(Space::Message, &key(self.shard, b'p', &[]))
     }
