@@ -105,6 +105,14 @@ groups:
           summary: "Queues of {{ $labels.instance }} have {{ $value }} parked messages"
           description: "They died and had nowhere to go. `warrenctl health` names the queues, and `warrenctl queue parked QUEUE` shows, returns, moves or deletes the messages."
 
+      - alert: WarrenDeadLettersStuck
+        expr: min_over_time(warren_queue_messages_dead_lettering[10m]) > 1000 or (warren_queue_messages_dead_lettering > 0 and changes(warren_queue_messages_dead_lettering[10m]) == 0)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Dead letters wait in queues of {{ $labels.instance }}"
+          description: "A target is full or has no leader. Make room in it, or unbind it: then they are parked. A queue's field messages_dead_lettering shows where they wait."
+
       - alert: WarrenUnroutable
         expr: rate(rabbitmq_channel_messages_unroutable_dropped_total[5m]) > 0
         for: 10m

@@ -2,6 +2,7 @@
 
 import contextlib
 import time
+from pathlib import Path
 
 import pytest
 
@@ -249,3 +250,33 @@ def test_the_message_of_a_lost_node_waits_and_the_log_says_why(tmp_path, monkeyp
         holder.connection.drop()
         eventually(lambda: 'queue="q" position=1 count=1 cause=NodeLost' in cluster.nodes[2].log, PATIENCE_S, "a follower tells the cause")
         assert (ch.get("q"), api.get("queues", "/", "q")["messages_delayed"]) == (None, 1)
+
+
+def test_dead_letters_that_wait_for_a_full_queue_are_parked_when_it_is_unbound(nodes):
+    ch = declared(nodes, {"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"})
+    ch.queue_declare("full", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    ch.queue_bind("full", "amq.fanout")
+    publish(ch, b"1", b"2", b"3")
+
+    def waiting_and_parked():
+        queue = nodes.api().get("queues", nodes.vhost, "q")
+        return queue["messages_dead_lettering"], queue["messages_parked"]
+
+    eventually(lambda: waiting_and_parked() == (2, 0), PATIENCE_S, "two wait")
+    ch.queue_unbind("full", "amq.fanout")
+    eventually(lambda: waiting_and_parked() == (0, 2), PATIENCE_S, "two are parked")
+
+
+def test_delays_in_any_order_cost_few_reads_and_no_message(tmp_path):
+    """More than the log's cache holds, so that each read of an entry is one of the process."""
+    count = 60_000
+    with own_cluster(tmp_path, size=1) as cluster, Connection(cluster.amqp(1), timeout=PATIENCE_S) as connection:
+        ch, api = connection.channel(), cluster.api(1)
+        ch.queue_declare("q")
+        frames = b"".join(ch.publish_bytes("", "q", bytes(1024), headers={"x-delivery-delay": 3000 + n * 7919 % 2003}) for n in range(5000))
+        for _ in range(count // 5000):
+            connection.send_raw(frames)
+        assert eventually(lambda: api.get("queues", "/", "q")["messages"] == count, PATIENCE_S, "delayed messages count")
+        eventually(lambda: ch.exists("q").message_count == count, 60, "all are ready")
+        read = int(Path(f"/proc/{cluster.nodes[0].process.pid}/io").read_text().split()[1])
+        assert read < 40 * count * 1024

@@ -279,7 +279,9 @@ impl Queues {
             .get(&queue.id)
             .copied()
             .unwrap_or_default();
-        fields.put("messages", || counts.ready + counts.unacked);
+        fields.put("messages", || {
+            counts.ready + counts.unacked + stats.details().delayed
+        });
         fields.put("messages_ready", || counts.ready);
         fields.put("messages_unacknowledged", || counts.unacked);
         if self.detail == Detail::Totals {

@@ -47,6 +47,11 @@ impl Refusal {
         Self::new(404, text)
     }
 
+    /// 404 for a request whose queue was deleted before its owner could answer.
+    pub fn deleted_meanwhile() -> Self {
+        Self::not_found("the queue was deleted meanwhile")
+    }
+
     /// 403.
     pub fn access_refused(text: impl Into<String>) -> Self {
         Self::new(403, text)

@@ -128,7 +128,8 @@ impl Retry {
         let pause = match self.multiplier_thousandths {
             None => self.min_ms.saturating_mul(u64::from(failures.max(1))),
             Some(thousandths) => {
-                let steps = i32::try_from(returns.saturating_sub(1)).unwrap_or(i32::MAX);
+                let pauses = if self.after_return { returns } else { failures };
+                let steps = i32::try_from(pauses.saturating_sub(1)).unwrap_or(i32::MAX);
                 (self.min_ms as f64 * (f64::from(thousandths) / 1000.0).powi(steps)).round() as u64
             }
         };

@@ -223,10 +223,11 @@ impl Ask {
             | Ask::Reattach { .. }
             | Ask::Get { .. }
             | Ask::Purge
-            | Ask::Operate(_) => Answer::Refused {
-                code: 404,
-                text: "the queue was deleted meanwhile".into(),
-            },
+            | Ask::Operate(_) => {
+                let warren_model::Refusal { code, text } =
+                    warren_model::Refusal::deleted_meanwhile();
+                Answer::Refused { code, text }
+            }
         }
     }
 

@@ -187,6 +187,8 @@ pub trait Host {
     fn check_consumer(&self, queue: &str, arguments: &[u8]) -> Result<(), Refusal>;
     /// A queue of the session's virtual host: 404 if there is none, 405 if it belongs to another connection.
     fn find_queue(&self, name: &str) -> Result<QueueRef, Refusal>;
+    /// Whether a queue goes when it is unused: its owner must hear of each declare then.
+    fn may_expire(&self, queue: &str) -> bool;
     /// Whether every node that routes knows of an exchange what this one knows, be it there or not.
     fn is_exchange_known_everywhere(&self, exchange: &str) -> bool;
     /// The same for a queue.

@@ -27,6 +27,8 @@ pub(crate) enum Waiting {
     Queue(Box<DeclareQueue>),
     /// queue.declare-ok of a queue that exists.
     Counts(String),
+    /// The same for a declare that is made after all if the queue expires just then.
+    Redeclared(Box<DeclareQueue>),
     /// The same, once all nodes know the queue.
     Barrier(String, QueueRef),
     /// queue.delete-ok. These consumers have lost their queue meanwhile, and are told after it.
@@ -209,6 +211,15 @@ impl Channel {
             // The rest of a transaction stays done if a queue has refused its part.
             self.settle_committed(core, host);
         }
+        let waiting = if let Waiting::Redeclared(command) = waiting {
+            if matches!(&reply, Reply::Refused(why) if *why == Refusal::deleted_meanwhile()) {
+                let request = Request::Propose(Command::DeclareQueue((*command).clone()));
+                return Ok(Some(Box::new((Waiting::Queue(command), request))));
+            }
+            Waiting::Counts(command.name)
+        } else {
+            waiting
+        };
         if let Reply::Refused(refusal) | Reply::Outcome(Outcome::Refused(refusal)) = reply {
             if let Waiting::Consumer(number) = waiting {
                 core.consumers.remove(&number);
@@ -233,11 +244,11 @@ impl Channel {
                 }),
             ) => {
                 self.last_queue = Some(command.name.clone());
-                if no_wait {
+                if no_wait && !host.may_expire(&command.name) {
                     return Ok(None);
                 }
                 return Ok(Some(Box::new((
-                    Waiting::Counts(command.name),
+                    Waiting::Redeclared(command),
                     Request::Count(QueueRef { id, place }),
                 ))));
             }

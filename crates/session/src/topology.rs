@@ -284,7 +284,7 @@ impl Channel {
             host.may_know(&name)?;
             let queue = host.find_queue(&name)?;
             self.last_queue = Some(name.clone());
-            if m.no_wait {
+            if m.no_wait && !host.may_expire(&name) {
                 return Ok(Flow::Done);
             }
             let (waiting, request) = if host.is_queue_known_everywhere(&name) {
@@ -295,7 +295,15 @@ impl Channel {
                     Request::Propose(Command::Barrier),
                 )
             };
-            return self.ask(core, Class::Alone, (50, 10), false, waiting, request, host);
+            return self.ask(
+                core,
+                Class::Alone,
+                (50, 10),
+                m.no_wait,
+                waiting,
+                request,
+                host,
+            );
         }
         let wanted = without_line_breaks(m.queue.as_str()?);
         let server_named = wanted.is_empty();
@@ -331,7 +339,7 @@ impl Channel {
             Check::Equivalent(warren_model::Outcome::Queue { id, place, .. }) if first => {
                 self.last_queue = Some(command.name.clone());
                 host.queue_declared();
-                if m.no_wait {
+                if m.no_wait && !host.may_expire(&command.name) {
                     return Ok(Flow::Done);
                 }
                 let queue = warren_model::QueueRef { id, place };
@@ -339,8 +347,8 @@ impl Channel {
                     core,
                     Class::Alone,
                     (50, 10),
-                    false,
-                    Waiting::Counts(command.name),
+                    m.no_wait,
+                    Waiting::Redeclared(Box::new(command)),
                     Request::Count(queue),
                     host,
                 )

@@ -5,23 +5,27 @@
 //! for a checkpoint first. Only what has changed is written.
 //! Cost: a short-lived message is never written here: its entry is purged when it is gone.
 
+use super::stored_messages::{self, move_to_store};
+use super::view::View;
 use super::{Lane, Realm};
 use crate::lanes::Hosted;
 use crate::lanes::state_keys;
 use crate::node::Node;
 use bytes::Bytes;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use warren_model::planted;
-use warren_model::{NodeId, QueueId, ShardId};
-use warren_queue::entry::record_at;
-use warren_queue::index::{Extent, Index, Location};
-use warren_queue::stored;
+use warren_model::{NodeId, ShardId};
 use warren_storage::{Place, Scan, Space, StateStore, StorageError, Write};
 
 /// A replica that is behind may hold up so many times what a log may have.
 const LAG_LOGS: u64 = 16;
+/// Moving a byte to the store costs as much as reading so many from the log.
+const MOVE_COST: u64 = 16;
+/// Bytes of the log that are moved at once for reads out of order.
+const MOVE_BYTES: u64 = 1 << 20;
+
+const NOT_MOVED: &str = "messages could not be moved from the log to the store; the log keeps them";
 
 type Done = oneshot::Sender<Result<(), StorageError>>;
 
@@ -44,7 +48,7 @@ impl Lane {
         if let Some(through) = hosted.too_old(limits.log_bytes_max)
             && let Err(error) = move_to_store(&node, shard, hosted, through)
         {
-            tracing::error!(shard = shard.0, %error, "messages could not be moved from the log to the store; the log keeps them");
+            tracing::error!(shard = shard.0, %error, "{NOT_MOVED}");
             return;
         }
         let unused = hosted
@@ -62,6 +66,31 @@ impl Lane {
             hosted.log_bytes -= u64::from(bytes);
         }
         node.shards().release(shard, unused);
+    }
+
+    /// A shard's leader has read so many bytes of entries for nothing, since it wanted a few of
+    /// their messages. When that has cost as much as moving the oldest entries' messages to the
+    /// store, where each is read by itself, they are moved. So no order of reads costs more than a
+    /// constant factor beyond the messages' bytes.
+    pub(super) fn note_waste(&mut self, shard: ShardId, bytes: u64) {
+        let Some(hosted) = self.shards.get_mut(&shard) else {
+            return;
+        };
+        hosted.wasted_bytes += bytes;
+        if hosted.wasted_bytes < MOVE_COST * MOVE_BYTES {
+            return;
+        }
+        hosted.wasted_bytes = 0;
+        // Recent entries are in memory, and cost nothing to read.
+        let oldest = hosted.state.oldest_entry();
+        let Some(oldest) = oldest.filter(|oldest| hosted.recent.get(*oldest).is_none()) else {
+            return;
+        };
+        let through = hosted.reaching(oldest, MOVE_BYTES).unwrap_or(oldest);
+        match move_to_store(&self.node, shard, hosted, through) {
+            Ok(moved) => hosted.bytes_since_checkpoint += moved,
+            Err(error) => tracing::error!(shard = shard.0, %error, "{NOT_MOVED}"),
+        }
     }
 
     /// Makes the state durable, together with its position.
@@ -88,41 +117,7 @@ impl Lane {
             let _ = done.send(Err(StorageError::Closed));
             return;
         };
-        let pin = Arc::new(());
-        hosted.views.push(Arc::downgrade(&pin));
-        let sessions = hosted.state.sessions();
-        let sessions = state_keys::encode_sessions(sessions.filter(|_| !planted!(DedupLostInView)));
-        let mut first = VecDeque::new();
-        let applied = hosted.state.applied().to_be_bytes();
-        first.push_back(Ok((
-            Bytes::from_static(&[state_keys::APPLIED]),
-            Bytes::copy_from_slice(&applied),
-        )));
-        first.push_back(Ok((
-            Bytes::from_static(&[state_keys::SESSIONS]),
-            sessions.into(),
-        )));
-        if !hosted.state.refusals().is_empty() {
-            let refusals = hosted.state.refusals().encode();
-            first.push_back(Ok((
-                Bytes::from_static(&[state_keys::REFUSALS]),
-                refusals.into(),
-            )));
-        }
-        let view = View {
-            node: self.node.clone(),
-            shard,
-            generation: hosted.generation,
-            queues: hosted
-                .state
-                .queues()
-                .map(|(id, index)| (id, index.clone()))
-                .collect(),
-            extents: VecDeque::new(),
-            queue: QueueId::default(),
-            ready: first,
-            _pin: pin,
-        };
+        let view = View::of(self.node.clone(), shard, hosted);
         let _ = done.send(Ok(Box::new(view)));
     }
 
@@ -253,10 +248,14 @@ fn sync_then(
 impl Hosted {
     /// The entry through which messages are to move to the store, if the log has grown too long.
     fn too_old(&self, log_bytes_max: u64) -> Option<u64> {
-        let mut over = self.log_bytes.checked_sub(log_bytes_max)?;
-        for &(index, bytes) in &self.log {
-            over = over.saturating_sub(u64::from(bytes));
-            if over == 0 {
+        self.reaching(0, self.log_bytes.checked_sub(log_bytes_max)?)
+    }
+
+    /// The entry with which those from `first` on come to so many bytes.
+    fn reaching(&self, first: u64, mut left: u64) -> Option<u64> {
+        for &(index, bytes) in self.log.iter().skip_while(|(index, _)| *index < first) {
+            left = left.saturating_sub(u64::from(bytes));
+            if left == 0 {
                 return Some(index);
             }
         }
@@ -296,13 +295,7 @@ impl Hosted {
         for id in self.state.take_dropped() {
             state.push(state_keys::delete_queue(shard, generation, id));
             if self.stored.remove(&id).is_some() {
-                messages.push(state_keys::delete_messages(
-                    shard,
-                    generation,
-                    id,
-                    0,
-                    u64::MAX,
-                ));
+                stored_messages::delete((shard, generation, id), 0..u64::MAX, &mut messages);
             }
         }
         let applied = self.state.applied();
@@ -316,18 +309,10 @@ impl Hosted {
                 id,
                 index.encode().into(),
             ));
-            if let Some(deleted) = self.stored.get_mut(&id)
-                && may_delete
-                && *deleted < index.first()
-            {
-                messages.push(state_keys::delete_messages(
-                    shard,
-                    generation,
-                    id,
-                    *deleted,
-                    index.first(),
-                ));
-                *deleted = index.first();
+            if let Some(occupied) = self.stored.get_mut(&id).filter(|_| may_delete) {
+                for run in occupied.take_gone(index) {
+                    stored_messages::delete((shard, generation, id), run, &mut messages);
+                }
             }
         }
         let sessions = state_keys::encode_sessions(self.state.sessions());
@@ -341,173 +326,5 @@ impl Hosted {
             shard, generation, applied, position,
         ));
         (state, messages)
-    }
-}
-
-/// Copies the messages of entries up to `through` that are still there to the store.
-fn move_to_store(
-    node: &Arc<Node>,
-    shard: ShardId,
-    hosted: &mut Hosted,
-    through: u64,
-) -> Result<(), StorageError> {
-    let store = node.storage().state();
-    let generation = hosted.generation;
-    let mut moved = 0u64;
-    for (queue, index) in hosted.state.queues_mut() {
-        let before = index.clone();
-        let extents = index.moved_to_store(through);
-        if extents.is_empty() {
-            continue;
-        }
-        let mut writes = Vec::new();
-        for extent in &extents {
-            let Location::Entry { index: entry, .. } = extent.location else {
-                continue;
-            };
-            let payload = match read_entry(node, shard, entry) {
-                Ok(payload) => payload,
-                Err(error) => {
-                    *index = before;
-                    return Err(error);
-                }
-            };
-            for (position, record) in records_of(extent, &payload) {
-                moved += 1;
-                let key = state_keys::message_key(shard, generation, queue, position);
-                writes.push(Write::Put(key.into(), record));
-            }
-        }
-        if planted!(StoredMessagesLost) {
-            writes.clear();
-        }
-        if let Err(error) = store.write(Space::Message, writes) {
-            *index = before;
-            return Err(error);
-        }
-        hosted.stored.entry(queue).or_insert(0);
-    }
-    tracing::debug!(
-        shard = shard.0,
-        through,
-        moved,
-        "messages moved from the log to the store"
-    );
-    Ok(())
-}
-
-fn read_entry(node: &Arc<Node>, shard: ShardId, index: u64) -> Result<Bytes, StorageError> {
-    node.shards()
-        .read(shard, index)?
-        .ok_or_else(|| StorageError::Corrupt {
-            what: "an entry that holds messages is missing".into(),
-            place: Place::LogEntry {
-                group: u64::from(shard.0) + 1,
-                index,
-            },
-        })
-}
-
-/// Positions and stored values of an extent's messages that are still there.
-fn records_of<'a>(
-    extent: &'a Extent,
-    payload: &'a Bytes,
-) -> impl Iterator<Item = (u64, Bytes)> + 'a {
-    (0..extent.count)
-        .filter(|n| extent.has(*n))
-        .filter_map(move |n| {
-            let Location::Entry {
-                items_at, block_at, ..
-            } = extent.location
-            else {
-                return None;
-            };
-            let (start, len) = record_at(payload, items_at, block_at, n)?;
-            let record = payload.slice(start as usize..(start + len) as usize);
-            Some((
-                extent.first + u64::from(n),
-                stored::value(record, extent.traits.arrived_ms),
-            ))
-        })
-}
-
-/// A shard's state, read as it is sent.
-struct View {
-    node: Arc<Node>,
-    shard: ShardId,
-    generation: u32,
-    queues: VecDeque<(QueueId, Index)>,
-    /// Extents of the queue that is being read.
-    extents: VecDeque<Extent>,
-    queue: QueueId,
-    ready: VecDeque<Result<(Bytes, Bytes), StorageError>>,
-    /// While it is there, nothing goes from log or store that the view refers to.
-    _pin: Arc<()>,
-}
-
-impl View {
-    fn message(&self, position: u64, record: Bytes) -> (Bytes, Bytes) {
-        let mut key = vec![state_keys::MESSAGE];
-        key.extend_from_slice(&self.queue.0.to_be_bytes());
-        key.extend_from_slice(&position.to_be_bytes());
-        (key.into(), record)
-    }
-
-    fn read(&self, extent: &Extent) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
-        if let Location::Entry { index, .. } = extent.location {
-            let payload = read_entry(&self.node, self.shard, index)?;
-            return Ok(records_of(extent, &payload)
-                .map(|(position, record)| self.message(position, record))
-                .collect());
-        }
-        let store = self.node.storage().state();
-        let mut records = Vec::new();
-        for n in (0..extent.count).filter(|n| extent.has(*n)) {
-            let position = extent.first + u64::from(n);
-            let key = state_keys::message_key(self.shard, self.generation, self.queue, position);
-            let record = store
-                .get(Space::Message, &key)?
-                .ok_or_else(|| StorageError::Corrupt {
-                    what: format!(
-                        "message {position} of queue {} of shard {} is missing",
-                        self.queue.0, self.shard.0
-                    ),
-                    place: Place::State {
-                        space: Space::Message,
-                    },
-                })?;
-            records.push(self.message(position, record));
-        }
-        Ok(records)
-    }
-}
-
-impl Iterator for View {
-    type Item = Result<(Bytes, Bytes), StorageError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if let Some(record) = self.ready.pop_front() {
-                return Some(record);
-            }
-            if let Some(extent) = self.extents.pop_front() {
-                match self.read(&extent) {
-                    Ok(records) => self.ready.extend(records.into_iter().map(Ok)),
-                    Err(error) => {
-                        self.queues.clear();
-                        self.extents.clear();
-                        return Some(Err(error));
-                    }
-                }
-                continue;
-            }
-            let (queue, index) = self.queues.pop_front()?;
-            self.queue = queue;
-            let mut key = vec![state_keys::QUEUE];
-            key.extend_from_slice(&queue.0.to_be_bytes());
-            self.ready
-                .push_back(Ok((key.into(), index.all_stored().encode().into())));
-            self.extents = index.extents_from(0).cloned().collect();
-        }
     }
 }

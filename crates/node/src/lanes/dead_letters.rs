@@ -39,6 +39,8 @@ struct UnderWay {
     queue: QueueId,
     position: u64,
     record: Bytes,
+    /// The keys that it was routed by.
+    keys: Vec<Vec<u8>>,
     /// The record for targets behind an exchange that delays, and those, in order.
     delayed: Option<(Bytes, Vec<QueueId>)>,
     /// Targets that do not have it yet.
@@ -48,6 +50,16 @@ struct UnderWay {
 }
 
 impl UnderWay {
+    /// Whether a target that has refused it is still there and bound: unbinding a full queue frees
+    /// the letters that wait for it, and those behind them.
+    fn still_goes_to(&self, target: QueueId, node: &Node, route: &mut Route) -> bool {
+        let table = node.metadata().table().read();
+        let letter = (&self.record[..], &self.keys[..]);
+        let found = (table.queue_by_id(target))
+            .and_then(|view| find_targets(&table, view.vhost, letter, route));
+        found.is_some() && route.queues.iter().any(|queue| queue.id == target)
+    }
+
     fn record_for(&self, target: QueueId) -> &Bytes {
         let delayed = self
             .delayed
@@ -55,6 +67,24 @@ impl UnderWay {
             .filter(|(_, ids)| ids.binary_search(&target).is_ok());
         delayed.map_or(&self.record, |(record, _)| record)
     }
+}
+
+/// Routes a letter. None if it reaches no queue.
+fn find_targets(
+    table: &Table,
+    vhost: &str,
+    (record, keys): (&[u8], &[Vec<u8>]),
+    route: &mut Route,
+) -> Option<()> {
+    let message = Message::read(record, 0).ok()?;
+    let publish = Publish {
+        vhost,
+        exchange: message.exchange,
+        routing_keys: &keys.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+        properties: message.properties,
+    };
+    table.route_internally(&publish, route).ok()?;
+    (!route.queues.is_empty()).then_some(())
 }
 
 /// The letters for one target.
@@ -147,11 +177,12 @@ impl Task {
                     time_s,
                 );
                 match routed {
-                    Ok(record) => self.line_up(UnderWay {
+                    Ok((record, keys)) => self.line_up(UnderWay {
                         queue,
                         position: letter.position,
                         delayed: self.delayed(&record),
                         record,
+                        keys,
                         open: self.route.queues.len(),
                         is_tried_once: definition.rules.strategy() == Some(Strategy::AtMostOnce),
                         fate: Fate::Unroutable,
@@ -166,14 +197,14 @@ impl Task {
         }
     }
 
-    /// A letter's record, with its targets in `self.route`; or its fate if it has none.
+    /// A letter's record and keys, with its targets in `self.route`; or its fate if it has none.
     fn route(
         &mut self,
         table: &Table,
         from: &Definition,
         dead: &DeadLetter,
         time_s: u64,
-    ) -> Result<Bytes, Fate> {
+    ) -> Result<(Bytes, Vec<Vec<u8>>), Fate> {
         let to = from.rules.dead_letters.as_ref().ok_or(Fate::Dropped)?;
         let death = Death {
             queue: &from.name,
@@ -181,18 +212,13 @@ impl Task {
             time_s,
         };
         let letter = death.letter(&dead.record, to).ok_or(Fate::Unroutable)?;
-        let message = Message::read(&letter.record, 0).map_err(|_| Fate::Unroutable)?;
-        let publish = Publish {
-            vhost: &from.vhost,
-            exchange: &to.exchange,
-            routing_keys: &letter.keys.iter().map(Vec::as_slice).collect::<Vec<_>>(),
-            properties: message.properties,
-        };
-        if table.route_internally(&publish, &mut self.route).is_err()
-            || self.route.queues.is_empty()
-        {
-            return Err(Fate::Unroutable);
-        }
+        find_targets(
+            table,
+            &from.vhost,
+            (&letter.record, &letter.keys),
+            &mut self.route,
+        )
+        .ok_or(Fate::Unroutable)?;
         for name in &letter.barred {
             let barred = table
                 .queue(&from.vhost, &String::from_utf8_lossy(name))
@@ -202,7 +228,7 @@ impl Task {
         if self.route.queues.is_empty() {
             return Err(Fate::Dropped);
         }
-        Ok(letter.record.into())
+        Ok((letter.record.into(), letter.keys))
     }
 
     /// See [`UnderWay::delayed`].
@@ -265,17 +291,11 @@ impl Task {
                 continue;
             };
             line.sent -= 1;
-            let is_there = || {
-                self.node
-                    .metadata()
-                    .table()
-                    .read()
-                    .queue_by_id(target.id)
-                    .is_some()
-            };
             if answer == courier::Fate::Taken {
                 letter.fate = Fate::Taken;
-            } else if !letter.is_tried_once && is_there() {
+            } else if !letter.is_tried_once
+                && letter.still_goes_to(target.id, &self.node, &mut self.route)
+            {
                 line.unsent.insert(number);
                 line.caution = Some((1, Instant::now() + RETRY_PAUSE));
                 continue;

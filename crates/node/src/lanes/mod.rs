@@ -17,6 +17,8 @@ mod leading;
 mod message;
 mod replica;
 pub(crate) mod state_keys;
+mod stored_messages;
+mod view;
 mod world;
 
 pub(crate) use from_group::open_replica;
@@ -314,6 +316,11 @@ impl Lane {
         }
         for deletion in std::mem::take(&mut self.out.deletions) {
             self.propose_deletion(realm, term, deletion);
+        }
+        if let (Some(shard), bytes @ 1..) =
+            (realm.shard(), std::mem::take(&mut self.out.wasted_bytes))
+        {
+            self.note_waste(shard, bytes);
         }
     }
 

@@ -1,5 +1,6 @@
 //! A shard as one of its replicas has it: the replicated state, and where its messages lie.
 
+use super::stored_messages::Occupied;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use warren_model::QueueId;
@@ -23,8 +24,10 @@ pub(crate) struct Hosted {
     pub(crate) log_bytes: u64,
     /// Which of the places in the store holds the state: a view that is installed takes the next one.
     pub(crate) generation: u32,
-    /// Queues with messages in the store, and up to where those are deleted there.
-    pub(crate) stored: BTreeMap<QueueId, u64>,
+    /// Queues with messages in the store.
+    pub(crate) stored: BTreeMap<QueueId, Occupied>,
+    /// Bytes that its leader has read for nothing since messages were last moved for that.
+    pub(crate) wasted_bytes: u64,
     /// Views that are being sent: while there is one, nothing that it may refer to goes.
     pub(crate) views: Vec<std::sync::Weak<()>>,
     /// Parts of another node's view lie in the next place in the store: that of this entry.
@@ -38,7 +41,7 @@ impl Hosted {
     pub(crate) fn applied_entry(&mut self, index: u64, payload: &Bytes) {
         self.recent.push(index, payload);
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-        // Settled messages are freed by a checkpoint only, however small the entries that settle
+        // Removed messages are freed by a checkpoint only, however small the entries that remove
         // them.
         self.bytes_since_checkpoint += u64::from(bytes) + self.state.take_removed_bytes();
         let bytes = bytes.saturating_add(ENTRY_COST);

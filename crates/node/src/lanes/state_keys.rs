@@ -15,6 +15,7 @@
 //! interrupted transfer leaves nothing that is read.
 
 use crate::lanes::Hosted;
+use crate::lanes::stored_messages::Occupied;
 use bytes::Bytes;
 use warren_model::planted;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId, ShardId};
@@ -91,20 +92,6 @@ pub(crate) fn message_key(
     key.extend_from_slice(&queue.0.to_be_bytes());
     key.extend_from_slice(&position.to_be_bytes());
     key
-}
-
-/// Deletes a queue's messages from one position up to another.
-pub(crate) fn delete_messages(
-    shard: ShardId,
-    generation: u32,
-    queue: QueueId,
-    from: u64,
-    until: u64,
-) -> Write {
-    Write::DeleteRange(
-        message_key(shard, generation, queue, from).into(),
-        message_key(shard, generation, queue, until).into(),
-    )
 }
 
 /// Deletes a generation, or what there is of it.
@@ -313,7 +300,7 @@ pub(crate) fn load(
     let stored = queues
         .iter()
         .filter(|(_, index)| index.has_stored())
-        .map(|(id, _)| (*id, 0))
+        .map(|(id, index)| (*id, Occupied::before(index.next())))
         .collect();
     if planted!(IndexesNotRestored) {
         queues.clear();

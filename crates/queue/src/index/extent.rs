@@ -97,8 +97,7 @@ impl Extent {
     /// Calls `each` with the positions that are still there and their priority, in order.
     pub fn each_run(&self, mut each: impl FnMut(Range<u64>, Option<u8>)) {
         if self.gone.is_empty() && self.traits.priorities.len() <= 1 {
-            let first = self.first + u64::from(self.prefix);
-            return each(first..self.end(), self.traits.priority(0));
+            return each(self.span(), self.traits.priority(0));
         }
         for n in (self.prefix..self.count).filter(|n| self.has(*n)) {
             let position = self.first + u64::from(n);
@@ -118,6 +117,11 @@ impl Extent {
     /// Position behind the last.
     pub fn end(&self) -> u64 {
         self.first + u64::from(self.count)
+    }
+
+    /// Its positions, from the first message that is still there on.
+    pub fn span(&self) -> Range<u64> {
+        self.first + u64::from(self.prefix)..self.end()
     }
 
     /// Messages that are still there.

@@ -84,9 +84,7 @@ impl Index {
 
     /// Position of the first message that may be there.
     pub fn first(&self) -> u64 {
-        self.extents
-            .front()
-            .map_or(self.next, |e| e.first + u64::from(e.prefix))
+        self.extents.front().map_or(self.next, |e| e.span().start)
     }
 
     /// Messages before this position may have been delivered before; [`IN_USE`] and [`GOT_FROM`]: any.

@@ -118,7 +118,7 @@ impl Leader {
             turn.out
                 .outbox
                 .answer(session, id, served.refusal(406, "in use"));
-        } else if if_empty && messages > 0 {
+        } else if if_empty && !served.queue.is_empty() {
             turn.out
                 .outbox
                 .answer(session, id, served.refusal(406, "not empty"));

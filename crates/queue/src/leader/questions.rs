@@ -120,7 +120,8 @@ impl Served {
         if !ask.depends_on_consumers(self.definition.auto_delete) {
             return true;
         }
-        if self.unused.is_renewing {
+        // A use that was answered now would not keep the queue.
+        if self.unused.is_renewing || (self.deletions > 0 && ask.is_use()) {
             return false;
         }
         match self.queue.service() {

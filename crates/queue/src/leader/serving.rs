@@ -164,6 +164,12 @@ impl Leader {
             (true, false) => Service::Unused,
             (true, true) => Service::Full,
         };
-        self.with(id, turn, |served, _| served.queue.set_service(service));
+        let now_ms = turn.now.wall_ms;
+        self.with(id, turn, |served, _| {
+            served.queue.set_service(service);
+            served
+                .unused
+                .set_running(service != Service::Suspended, now_ms);
+        });
     }
 }

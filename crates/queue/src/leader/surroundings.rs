@@ -15,6 +15,10 @@ use warren_model::{ConsumerId, QueueId};
 
 /// The cost of a read from the store beside its bytes.
 const LOOKUP_COST: usize = 512;
+/// An entry was read for nothing if it has so many times the bytes that are taken of it.
+const WASTE_FACTOR: u64 = 16;
+/// Smaller entries cost no more to read than a message in the store.
+const WASTE_MIN: u64 = 32 << 10;
 
 pub(super) struct Surroundings<'a> {
     queue: QueueId,
@@ -66,17 +70,18 @@ impl<'a> Surroundings<'a> {
         self.got.take().filter(|_| found)
     }
 
-    /// The entry has to be read whole, so more of it is taken than was asked for.
+    /// The entry has to be read whole, so more of it is taken than was asked for. Also returns the
+    /// bytes that were read for nothing.
     fn read_entry(
         &self,
         index: &Index,
         entry: u64,
         positions: &Range<u64>,
         bytes: usize,
-    ) -> Records {
+    ) -> (Records, u64) {
         let mut records = Records::default();
         let Some(block) = &self.world.entry(entry) else {
-            return records;
+            return (records, 0);
         };
         'extents: for extent in index.extents_from(positions.start) {
             let Location::Entry {
@@ -110,7 +115,9 @@ impl<'a> Surroundings<'a> {
             }
         }
         records.seal(block);
-        records
+        let read = block.len() as u64;
+        let is_waste = read >= WASTE_MIN.max(WASTE_FACTOR * records.bytes());
+        (records, if is_waste { read } else { 0 })
     }
 
     fn read_store(&self, extent: &Extent, positions: &Range<u64>, bytes: usize) -> Records {
@@ -164,17 +171,19 @@ impl Context for Surroundings<'_> {
         self.now.table_is_current || !self.now.has_rules()
     }
 
-    fn read(&mut self, positions: Range<u64>, bytes: usize) -> Records {
+    fn read(&mut self, positions: Range<u64>, bytes: usize) -> (Records, u64) {
         let Some(index) = self.state.queue(self.queue) else {
-            return Records::default();
+            return Default::default();
         };
-        match index.find(positions.start).map(|(e, _)| (e, e.location)) {
+        let (records, wasted) = match index.find(positions.start).map(|(e, _)| (e, e.location)) {
             Some((_, Location::Entry { index: entry, .. })) => {
                 self.read_entry(index, entry, &positions, bytes)
             }
-            Some((extent, Location::Stored)) => self.read_store(extent, &positions, bytes),
-            None => Records::default(),
-        }
+            Some((extent, Location::Stored)) => (self.read_store(extent, &positions, bytes), 0),
+            None => Default::default(),
+        };
+        self.out.wasted_bytes += wasted;
+        (records, wasted)
     }
 
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64) {

@@ -76,6 +76,9 @@ pub struct Output {
     pub deletions: Vec<Deletion>,
     /// The log has all that was to be said before a hand-over.
     pub may_hand_over: bool,
+    /// Bytes of entries that were read for a small part of their messages. Where these add up, the
+    /// messages had better lie in the store.
+    pub wasted_bytes: u64,
 }
 
 /// Dead letters of one queue, in order.

@@ -1,7 +1,8 @@
 //! The time for which a queue has been unused, and its end by `x-expires`.
 //!
 //! A shard's leader writes that time into the log now and then, and the next one counts on from
-//! there. Time without a leader does not count: no client could have used the queue.
+//! there. Time without a leader that a majority backs does not count: no client could have used
+//! the queue.
 //! Invariant: a use is answered only when the log has the time at 0, so no queue expires early.
 
 use super::proposals::Due;
@@ -19,6 +20,8 @@ const STEP_MS_MIN: u64 = 1000;
 pub(super) struct Unused {
     /// The last consumer, get or declare.
     pub(super) since_ms: u64,
+    /// Since when the leader has not been able to answer, if so.
+    stopped_ms: Option<u64>,
     /// The time that was proposed last.
     logged_ms: u64,
     /// A time of 0 is on its way through the log.
@@ -29,8 +32,18 @@ impl Unused {
     pub(super) fn new(now_ms: u64, logged_ms: u64) -> Self {
         Self {
             since_ms: now_ms.saturating_sub(logged_ms),
+            stopped_ms: None,
             logged_ms,
             is_renewing: false,
+        }
+    }
+
+    /// The time runs while the leader can answer.
+    pub(super) fn set_running(&mut self, runs: bool, now_ms: u64) {
+        if !runs {
+            self.stopped_ms.get_or_insert(now_ms);
+        } else if let Some(stopped_ms) = self.stopped_ms.take() {
+            self.since_ms += now_ms.saturating_sub(stopped_ms.max(self.since_ms));
         }
     }
 

@@ -80,7 +80,7 @@ impl Queue {
         let there =
             self.ready.len() + self.delayed.len() as u64 + u64::from(counts_dying) * self.dying();
         let fits = |staying: u64| {
-            let bytes = self.ready.bytes + coming_bytes * staying / coming;
+            let bytes = self.ready.bytes + self.delayed_bytes + coming_bytes * staying / coming;
             !self.rules.is_exceeded(there + staying, bytes)
         };
         // Messages that consumers take as they arrive are never ready.
@@ -151,6 +151,7 @@ impl Queue {
             return self.delay(
                 position,
                 Mark::default().delayed(record.arrived_ms, seen.head.delay_ms),
+                seen.head.body_bytes,
             );
         }
         if self.ready.len() == 0 && self.deliver_at_once(&seen, record, keeps, context) {

@@ -33,8 +33,9 @@ pub(crate) trait Context: Sink {
     fn now_ms(&self) -> u64;
     /// Whether the queue's rules are known to be the newest. Nothing is dropped by others.
     fn rules_are_current(&self) -> bool;
-    /// Records of a replicated queue from the first of these positions on: about `bytes` of them.
-    fn read(&mut self, positions: Range<u64>, bytes: usize) -> Records;
+    /// Records of a replicated queue from the first of these positions on: about `bytes` of them,
+    /// and one at least. Also the bytes that had to be read for nothing beside them.
+    fn read(&mut self, positions: Range<u64>, bytes: usize) -> (Records, u64);
     /// Body bytes of messages of a replicated queue, if they are known without reading them, and
     /// the position up to which that answer holds.
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64);

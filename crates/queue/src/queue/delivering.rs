@@ -129,17 +129,24 @@ impl Queue {
         if !self.delivers() {
             return;
         }
-        while self.ready.len() > 0
+        while let Some(head) = self.ready.first()
+            && (self.may_read() || self.records.get(head).is_some())
             && let Some(index) = self.consumers.next_able()
             && let Some(seen) = self.take_next(context)
         {
-            let len = self.send_taken(self.consumers.get(index).id, seen.position, context);
-            if !self.delivered(index, &seen, len, context.now_ms()) {
-                self.remove(seen.position, Cause::Taken);
-            }
+            self.deliver_taken(index, &seen, context);
         }
         if self.ready.len() > 0 && self.consumers.any_waits_for_leave() {
             self.consumers.ask(context);
+        }
+    }
+
+    /// Delivers a message that is in no state, and whose record is in memory.
+    #[inline]
+    pub(super) fn deliver_taken(&mut self, index: u32, seen: &Seen, context: &mut impl Context) {
+        let len = self.send_taken(self.consumers.get(index).id, seen.position, context);
+        if !self.delivered(index, seen, len, context.now_ms()) {
+            self.remove(seen.position, Cause::Taken);
         }
     }
 

@@ -8,7 +8,7 @@ use super::{Context, Queue};
 use crate::cause::Cause;
 use crate::mark::{Mark, Reason, State};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use warren_model::planted;
 use warren_model::rules::Strategy;
@@ -61,6 +61,8 @@ pub(super) struct Dead {
     dying: u64,
     /// Number and position of the latest death. Neighbours share a number, and an entry's bytes.
     latest: (u64, u64),
+    /// Position, number and reason of deaths that the log does not have yet, in order.
+    unlogged: VecDeque<(u64, u64, Reason)>,
     /// Runs that are to be sent, by number and end: start and reason.
     unsent: BTreeMap<(u64, u64), (u64, Reason)>,
     /// Reason and cost, by position.
@@ -136,7 +138,9 @@ impl Queue {
         let dead = self.dead();
         let number = dead.latest.0 + u64::from(position != dead.latest.1 + 1);
         (dead.latest, dead.dying) = ((number, position), dead.dying + 1);
-        if !is_replicated {
+        if is_replicated {
+            dead.unlogged.push_back((position, number, reason));
+        } else {
             dead.may_send(position..position + 1, number, reason);
         }
         self.log_mark(
@@ -154,20 +158,29 @@ impl Queue {
     /// The log has applied a mark that this queue gave.
     pub(crate) fn marked(&mut self, positions: Range<u64>, mark: Mark) {
         if let State::Dying(reason) = mark.state {
-            self.dead().may_send(positions, mark.at, reason);
+            let dead = self.dead();
+            let is_logged = |(position, ..): &mut (u64, u64, Reason)| positions.contains(position);
+            while dead.unlogged.pop_front_if(is_logged).is_some() {}
+            dead.may_send(positions, mark.at, reason);
         }
     }
 
     pub(super) fn send_dead_letters(&mut self, context: &mut impl Context) {
-        self.send_within(WINDOW_BYTES, context);
+        self.send_within(WINDOW_BYTES, Self::may_read, context);
     }
 
-    fn send_within(&mut self, window_bytes: u64, context: &mut impl Context) {
+    fn send_within(
+        &mut self,
+        window_bytes: u64,
+        may_read: impl Fn(&Self) -> bool,
+        context: &mut impl Context,
+    ) {
         while let Some(dead) = self
             .dead
             .as_ref()
             .filter(|d| d.under_way_bytes < window_bytes)
             && let Some((position, reason)) = dead.next_unsent()
+            && (self.records.get(position).is_some() || may_read(self))
         {
             if self.rules.dead_letters.is_none() {
                 self.dead().pop_unsent();
@@ -250,7 +263,14 @@ impl Queue {
         for id in self.consumers.ids() {
             context.cancelled(id);
         }
-        self.send_within(LAST_WINDOW_BYTES, context);
+        if let Some(dead) = &mut self.dead {
+            // No leader will deliver them now, so they need not wait for the log.
+            let unlogged = std::mem::take(&mut dead.unlogged).into_iter();
+            for (position, number, reason) in unlogged.filter(|(at, ..)| *at < self.next) {
+                dead.may_send(position..position + 1, number, reason);
+            }
+        }
+        self.send_within(LAST_WINDOW_BYTES, |_| true, context);
         self.ready.len()
     }
 }

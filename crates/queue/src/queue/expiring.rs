@@ -194,7 +194,8 @@ impl Queue {
     /// those, and a delivery looks at its own message's deadline anyway.
     fn read_deadlines(&mut self, context: &mut impl Context) {
         for _ in 0..STEPS_MAX {
-            let Some(run) = self.expiry.unread.last_mut() else {
+            let may_read = self.may_read();
+            let Some(run) = self.expiry.unread.last_mut().filter(|_| may_read) else {
                 return;
             };
             let position = run.next();
@@ -212,8 +213,9 @@ impl Queue {
     }
 
     /// A message that is in no other state waits until the time in its mark.
-    pub(super) fn delay(&mut self, position: u64, mark: Mark) {
+    pub(super) fn delay(&mut self, position: u64, mark: Mark, body_bytes: u32) {
         self.marks.insert(position, mark);
+        self.delayed_bytes += u64::from(body_bytes);
         self.delayed.insert((mark.at, position));
         self.put_away(position);
     }
@@ -228,9 +230,23 @@ impl Queue {
             self.delayed.pop_first();
             let mark = self.marks.get(&position).copied().unwrap_or_default();
             let Some(seen) = self.see(position, context) else {
-                self.delay(position, mark.delayed(now_ms, UNREADABLE_PAUSE_MS));
+                self.delay(position, mark.delayed(now_ms, UNREADABLE_PAUSE_MS), 0);
                 continue;
             };
+            let left = self
+                .delayed_bytes
+                .saturating_sub(seen.head.body_bytes.into());
+            self.delayed_bytes = if self.delayed.is_empty() { 0 } else { left };
+            // With a time to live of 0 this is its one chance, as its arrival is for others.
+            if self.deadline_ms(&seen) == due_ms
+                && mark.returns == 0
+                && self.ready.len() == 0
+                && self.delivers()
+                && let Some(index) = self.consumers.next_able()
+            {
+                self.deliver_taken(index, &seen, context);
+                continue;
+            }
             let priority = self.priority(seen.head.priority);
             self.line_up(position, priority, seen.head.body_bytes, mark);
             self.watch_deadline(&seen);

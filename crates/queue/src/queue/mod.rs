@@ -17,6 +17,7 @@ mod dying;
 mod expiring;
 mod holdings;
 mod operating;
+mod read_ahead;
 mod ready;
 mod records;
 mod replicated;
@@ -99,6 +100,8 @@ pub(crate) struct Queue {
     marks: BTreeMap<u64, Mark>,
     /// End of the delay, and position.
     delayed: BTreeSet<(u64, u64)>,
+    /// Body bytes; an estimate for messages that an earlier leader delayed.
+    delayed_bytes: u64,
     dead: Option<Box<Dead>>,
     expiry: Expiry,
     replicated: Option<Replicated>,
@@ -165,6 +168,9 @@ impl Queue {
         }
         let now_ms = context.now_ms();
         self.steps_left = STEPS_MAX + self.next - std::mem::replace(&mut self.tended_to, self.next);
+        if let Some(replicated) = &mut self.replicated {
+            replicated.wasted_bytes = 0;
+        }
         self.time_consumers_out(context);
         let by_rules = self.catch_up(context);
         let next = [
@@ -195,7 +201,7 @@ impl Queue {
 
     /// Whether more is due than one call of [`Queue::tend`] could do.
     pub(crate) fn is_busy(&self) -> bool {
-        self.steps_left == 0
+        self.steps_left == 0 || !self.may_read()
     }
 
     /// Counts one more step; false if it has to wait for the next call of [`Queue::tend`].

@@ -64,6 +64,12 @@ impl Queue {
         Some(since_ms.max(self.unparked_ms(position)))
     }
 
+    /// Whether it has no message that is ready, delayed or parked.
+    pub(crate) fn is_empty(&self) -> bool {
+        let has_parked = (self.dead.as_ref()).is_some_and(|dead| !dead.parked.is_empty());
+        self.ready.len() == 0 && self.delayed.is_empty() && !has_parked
+    }
+
     /// Deliveries wait from now on, or go on.
     pub(crate) fn set_paused(&mut self, paused: bool) {
         self.paused = paused;
@@ -76,6 +82,7 @@ impl Queue {
             std::mem::take(&mut self.ready),
             std::mem::take(&mut self.delayed),
         );
+        self.delayed_bytes = 0;
         for run in ready.runs() {
             self.records.release_run(run.clone());
             self.marks
@@ -122,7 +129,7 @@ impl Queue {
             };
             bytes += found.record.len();
             all.push(found);
-            if bytes >= LOOK_BYTES {
+            if bytes >= LOOK_BYTES || !self.may_read() {
                 break;
             }
         }

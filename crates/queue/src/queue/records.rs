@@ -16,6 +16,8 @@ const WASTE_FACTOR: usize = 4;
 const COPY_MIN: usize = 8 * 1024;
 /// Positions in a chunk: a message that stays pins no more slots than these.
 const CHUNK_MAX: usize = 4096;
+/// See [`Records::is_fragmented`].
+const CHUNKS_MAX: usize = 16_384;
 /// Empty chunks in the middle that are never worth clearing away.
 const EMPTY_MIN: usize = 64;
 
@@ -110,6 +112,16 @@ impl Records {
     /// Bytes of all records.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Whether a read in their middle would have to shift too many of them.
+    pub(super) fn is_fragmented(&self) -> bool {
+        self.chunks.len() > CHUNKS_MAX
+    }
+
+    /// The position behind the last record.
+    pub(super) fn end(&self) -> Option<u64> {
+        self.chunks.back().map(Chunk::end)
     }
 
     /// Slots in use, for tests of memory.

@@ -1,6 +1,7 @@
 //! The part of a queue that only a replicated one has: it is built from its index, reads records
 //! from the log and the store, and gathers the changes that the log is to have.
 
+use super::read_ahead::ReadAhead;
 use super::{Change, Context, Queue, Records, Service};
 use crate::cause::Cause;
 use crate::index::{Extent, Index};
@@ -12,8 +13,8 @@ use warren_model::{Rules, planted};
 
 /// Record bytes that a queue keeps in memory for consumers that do not take them yet.
 const HOT_BYTES: u64 = 8 << 20;
-/// Record bytes that are read at once: few at first, since many queues only look at their head.
-const READ_BYTES: Range<usize> = 16 << 10..1 << 20;
+/// Bytes that a queue may read for nothing between two calls of [`Queue::tend`]: some milliseconds.
+const WASTED_BYTES_MAX: u64 = 8 << 20;
 /// How long a queue without consumers keeps the records that it has read.
 const COOLING_MS: u64 = 1000;
 
@@ -31,7 +32,8 @@ pub(super) struct Replicated {
     /// The positions of those among them that die as they arrive.
     pub(super) doomed: BTreeSet<u64>,
     changes: Vec<Change>,
-    read_bytes: usize,
+    ahead: ReadAhead,
+    pub(super) wasted_bytes: u64,
     read_ms: u64,
 }
 
@@ -96,7 +98,10 @@ impl Queue {
                 self.ready
                     .insert(rank, position..position + 1, extent.body_bytes_of(1));
             }
-            State::Delayed => drop(self.delayed.insert((mark.at, position))),
+            State::Delayed => {
+                self.delayed.insert((mark.at, position));
+                self.delayed_bytes += extent.body_bytes_of(1);
+            }
             State::Dying(reason) => return self.dead().restore_dying(position, mark.at, reason),
             State::Parked(reason) => return self.dead().restore_parked(position, mark.at, reason),
         }
@@ -128,14 +133,24 @@ impl Queue {
         let Some(replicated) = &mut self.replicated else {
             return;
         };
-        if self.records.bytes() > 2 * HOT_BYTES {
+        if self.records.bytes() > 2 * HOT_BYTES || self.records.is_fragmented() {
             self.records = Records::default();
         }
-        replicated.read_bytes = (2 * replicated.read_bytes).clamp(READ_BYTES.start, READ_BYTES.end);
+        let bytes = replicated.ahead.begin(position);
         replicated.read_ms = context.now_ms();
         let until = self.records.next_chunk(position).min(self.next);
-        let read = context.read(position..until, replicated.read_bytes);
+        let (read, wasted) = context.read(position..until, bytes);
+        replicated.wasted_bytes += wasted;
+        replicated
+            .ahead
+            .ended(read.end().unwrap_or(position), bytes);
         self.records.merge(read);
+    }
+
+    /// False if further reads have to wait for the next call of [`Queue::tend`].
+    #[inline]
+    pub(super) fn may_read(&self) -> bool {
+        (self.replicated.as_ref()).is_none_or(|r| r.wasted_bytes < WASTED_BYTES_MAX)
     }
 
     /// Whether the record of a message that arrives now stays in memory.
@@ -166,13 +181,13 @@ impl Queue {
         if now_ms < cool_ms {
             return Some(cool_ms);
         }
-        (self.records, replicated.read_bytes) = (Records::default(), 0);
+        (self.records, replicated.ahead) = Default::default();
         None
     }
 
     /// The log has applied that these messages are gone. A read may have brought them back in.
     pub(crate) fn removed(&mut self, positions: Range<u64>) {
-        if self.replicated.as_ref().is_some_and(|r| r.read_bytes > 0) {
+        if self.replicated.as_ref().is_some_and(|r| r.ahead.has_read()) {
             self.records.release_run(positions);
         }
     }

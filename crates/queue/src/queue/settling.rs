@@ -92,7 +92,7 @@ impl Queue {
         if let Some(pause_ms) = self.pause_ms(&mark, cause) {
             let mark = mark.delayed(context.now_ms(), pause_ms);
             self.log_mark(position, mark, cause);
-            return self.delay(position, mark);
+            return self.delay(position, mark, holding.body_bytes);
         }
         self.log_mark(position, mark, cause);
         self.line_up(position, holding.priority, holding.body_bytes, mark);

@@ -53,8 +53,8 @@ impl Context for Out {
     fn rules_are_current(&self) -> bool {
         true
     }
-    fn read(&mut self, _: Range<u64>, _: usize) -> Records {
-        Records::default()
+    fn read(&mut self, _: Range<u64>, _: usize) -> (Records, u64) {
+        Default::default()
     }
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64) {
         (None, positions.end)

@@ -64,6 +64,8 @@ pub struct FakeHost {
     uniques: u32,
     /// There is no memory for publishes that arrive in pieces.
     pub is_full: bool,
+    /// All queues have `x-expires`.
+    pub queues_expire: bool,
     /// The user may publish as others.
     pub impersonates: bool,
     /// Other nodes may lack what this one knows of exchanges and queues.
@@ -238,6 +240,10 @@ impl Host for FakeHost {
             .get(name)
             .copied()
             .ok_or_else(|| Refusal::not_found(format!("no queue '{name}' in vhost '/'")))
+    }
+
+    fn may_expire(&self, _: &str) -> bool {
+        self.queues_expire
     }
 
     fn is_exchange_known_everywhere(&self, _: &str) -> bool {

@@ -371,6 +371,38 @@ fn an_empty_name_is_the_last_declared_queue() {
 }
 
 #[test]
+fn a_declare_renews_a_queue_that_expires_or_makes_it_anew() {
+    let mut peer = Peer::open();
+    peer.host.queues_expire = true;
+    let deleted = || Reply::Refused(warren_model::Refusal::deleted_meanwhile());
+    for no_wait in [true, false] {
+        peer.method(
+            1,
+            QueueDeclare {
+                no_wait,
+                ..declare("q1")
+            },
+        );
+        assert_eq!(peer.host.asked[0].2, Request::Count(queue_ref(1)));
+        peer.answer(deleted());
+        assert!(matches!(peer.host.asked[0].2, Request::Propose(_)));
+        peer.answer_all();
+    }
+    peer.expect(&[M(1, declare_ok("q1", 0, 0))]);
+    peer.method(
+        1,
+        QueueDeclare {
+            passive: true,
+            no_wait: true,
+            ..declare("q1")
+        },
+    );
+    peer.answer(deleted());
+    let text = "NOT_FOUND - the queue was deleted meanwhile";
+    peer.expect_channel_close(1, 404, text, (50, 10));
+}
+
+#[test]
 fn declares_of_what_is_there() {
     let mut peer = Peer::open();
     for (declare, request) in [

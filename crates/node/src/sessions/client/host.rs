@@ -182,6 +182,12 @@ impl Host for Client {
         })
     }
 
+    fn may_expire(&self, queue: &str) -> bool {
+        let table = self.node.metadata().table().read();
+        let view = table.queue(&self.vhost, queue);
+        view.is_some_and(|view| table.rules(&view).expires_ms.is_some())
+    }
+
     fn is_exchange_known_everywhere(&self, exchange: &str) -> bool {
         let record = exchange_record(&self.vhost, exchange);
         self.node.metadata().table().is_known_everywhere(&record)

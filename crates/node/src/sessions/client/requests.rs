@@ -510,12 +510,11 @@ impl Client {
                     // Its owner may have it by now.
                     self.release(consumer);
                 }
-                let text = if gone {
-                    "the queue was deleted meanwhile"
+                Reply::Refused(if gone {
+                    Refusal::deleted_meanwhile()
                 } else {
-                    DOWN
-                };
-                Reply::Refused(Refusal::not_found(text))
+                    Refusal::not_found(DOWN)
+                })
             }
         };
         session.reply(asked.channel, id, reply, self);

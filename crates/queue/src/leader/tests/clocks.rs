@@ -106,3 +106,25 @@ fn a_get_does_not_wait_until_all_deadlines_are_read() {
     rig.pass(51);
     assert_eq!(rig.numbers().0.ready, 9999);
 }
+
+#[test]
+fn time_without_a_majority_does_not_count() {
+    let mut rig = expiring();
+    rig.pass(3000);
+    rig.act(|leader, turn| leader.set_backed(false, turn));
+    rig.pass(60_000);
+    rig.act(|leader, turn| leader.set_backed(true, turn));
+    assert_eq!(lives_for_ms(&mut rig), 7000);
+}
+
+#[test]
+fn a_use_that_comes_too_late_is_not_answered_as_if_the_queue_stayed() {
+    let mut rig = expiring();
+    lives_for_ms(&mut rig);
+    assert!(rig.ask(Ask::Count).is_none());
+    rig.act(|leader, turn| leader.deleted(QUEUE, turn));
+    assert!(matches!(
+        rig.answers[..],
+        [crate::calls::Answer::Refused { code: 404, .. }]
+    ));
+}

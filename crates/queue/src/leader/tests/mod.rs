@@ -6,5 +6,6 @@ mod failover;
 mod naive;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod reading;
 mod rig;
 mod rules;

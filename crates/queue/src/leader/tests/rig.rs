@@ -37,6 +37,16 @@ pub(super) struct Around {
     pub(super) heard: u64,
     pub(super) is_unlinked: bool,
     store: BTreeMap<u64, Bytes>,
+    /// Of entries and stored messages.
+    pub(super) read_bytes: std::cell::Cell<usize>,
+}
+
+impl Around {
+    fn counted(&self, read: Option<&Bytes>) -> Option<Bytes> {
+        self.read_bytes
+            .update(|sum| sum + read.map_or(0, Bytes::len));
+        read.cloned()
+    }
 }
 
 impl World for Around {
@@ -50,11 +60,11 @@ impl World for Around {
     }
 
     fn entry(&self, index: u64) -> Option<Bytes> {
-        self.log.get(index as usize).cloned()
+        self.counted(self.log.get(index as usize))
     }
 
     fn stored(&self, _: QueueId, position: u64) -> Option<Bytes> {
-        self.store.get(&position).cloned()
+        self.counted(self.store.get(&position))
     }
 
     fn heard(&self, _: NodeId) -> Option<u64> {

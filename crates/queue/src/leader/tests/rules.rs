@@ -409,3 +409,67 @@ fn a_quorum_queue_keeps_its_order_when_the_upgrade_gives_it_priorities() {
     rig.settle(&first, Settlement::Requeue);
     assert_eq!(rig.ready(), [1, 2, 3]);
 }
+
+#[test]
+fn a_queue_that_is_deleted_sends_dead_letters_that_its_log_lacks_yet() {
+    let mut rig = Rig::replicated(with_exchange());
+    rig.publish([1, 2].map(plain));
+    for is_stalled in [false, true] {
+        let got = rig.get().unwrap();
+        rig.is_stalled = is_stalled;
+        rig.settle(&got, Settlement::Discard);
+    }
+    rig.act(|leader, turn| leader.deleted(super::rig::QUEUE, turn));
+    assert_eq!(
+        rig.forward(Fate::Taken),
+        [1, 2].map(|n| (n, Reason::Rejected))
+    );
+}
+
+#[test]
+fn delayed_messages_count_for_bytes_and_for_a_deletion_if_empty() {
+    for mut rig in Rig::both(&Rules {
+        bytes_max: Some(5),
+        overflow: Overflow::RejectPublish,
+        ..Rules::default()
+    }) {
+        let mut publish = |n| rig.publish([plain(n).with("x-delay", 100)]);
+        assert_eq!(
+            [111, 222, 33].map(&mut publish),
+            [vec![], vec![0], vec![]].map(Some)
+        );
+        let answer = rig.ask(Ask::Delete {
+            if_unused: false,
+            if_empty: true,
+            user: String::new(),
+            peer: String::new(),
+        });
+        assert!(matches!(answer, Some(Answer::Refused { code: 406, .. })));
+        rig.pass(101);
+        rig.get();
+        assert_eq!(rig.publish([plain(444)]), Some(vec![]));
+    }
+}
+
+#[test]
+fn a_delayed_message_without_time_to_live_reaches_a_consumer_that_waits() {
+    for mut rig in Rig::both(&with_exchange()) {
+        rig.consume(1, 1, 0);
+        rig.publish([1, 2].map(|n| plain(n).living(0).with("x-delay", 100)));
+        rig.pass(101);
+        assert_eq!(rig.delivered(), [(1, 1)]);
+        assert_eq!(rig.forward(Fate::Taken), [(2, Reason::Expired)]);
+    }
+}
+
+#[test]
+fn returns_that_do_not_pause_do_not_lengthen_the_next_pause() {
+    let retry = Retry {
+        after_failure: true,
+        after_return: false,
+        min_ms: 100,
+        max_ms: u64::MAX,
+        multiplier_thousandths: Some(2000),
+    };
+    assert_eq!([retry.pause_ms(1, 6), retry.pause_ms(2, 7)], [100, 200]);
+}

@@ -1,0 +1,215 @@
+//! A shard's messages in the state store: they move there from the log, and are deleted there some
+//! time after they are gone.
+//!
+//! Cost: a move reads each entry once. A message that stays keeps the space of at most
+//! [`SWEEP_FACTOR`] others.
+
+use super::{Hosted, state_keys};
+use crate::node::Node;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use warren_model::{QueueId, ShardId, planted};
+use warren_queue::entry::record_at;
+use warren_queue::index::{Extent, Index, Location};
+use warren_queue::stored;
+use warren_storage::{Place, Space, StorageError, Write};
+
+/// The holes in an extent are deleted each time its messages have become fewer by this factor.
+const SWEEP_FACTOR: u64 = 4;
+/// Fewer neighbours than these are deleted one by one: each deleted range slows the store's reads.
+const RANGE_MIN: u64 = 64;
+/// Bytes that are gathered for one write.
+const WRITE_BYTES: usize = 4 << 20;
+
+/// The positions of one queue under which the store may have messages.
+#[derive(Debug, Default)]
+pub(crate) struct Occupied {
+    /// In order, without overlaps.
+    runs: Vec<Range<u64>>,
+    /// By an extent's first position: its messages when its holes were last deleted.
+    swept: BTreeMap<u64, u64>,
+}
+
+impl Occupied {
+    /// Any position before `end`, for all that a node knows at its start.
+    pub(super) fn before(end: u64) -> Self {
+        let mut occupied = Self::default();
+        occupied.add(0..end);
+        occupied
+    }
+
+    /// Messages move to the store, behind those that have before.
+    fn add(&mut self, run: Range<u64>) {
+        match self.runs.last_mut() {
+            Some(last) if last.end >= run.start => last.end = last.end.max(run.end),
+            Some(_) | None => self.runs.push(run),
+        }
+    }
+
+    /// The positions whose messages are gone and can be deleted now.
+    pub(super) fn take_gone(&mut self, index: &Index) -> Vec<Range<u64>> {
+        let before = std::mem::take(self);
+        let mut gone = Vec::new();
+        for extent in index
+            .extents_from(0)
+            .take_while(|extent| extent.location == Location::Stored)
+        {
+            let (span, live) = (extent.span(), u64::from(extent.live()));
+            let known = before.swept.get(&extent.first).copied();
+            let sweeps = live * SWEEP_FACTOR <= known.unwrap_or(span.end - span.start);
+            if sweeps {
+                let mut runs = Vec::new();
+                extent.each_run(|run, _| runs.push(run));
+                gone.extend(without(std::slice::from_ref(&span), &runs));
+            }
+            let swept = if sweeps { Some(live) } else { known };
+            self.swept.extend(swept.map(|live| (extent.first, live)));
+            self.add(span);
+        }
+        gone.extend(without(&before.runs, &self.runs));
+        gone
+    }
+}
+
+/// The parts of some runs that none of the others covers. Both are in order.
+fn without(runs: &[Range<u64>], others: &[Range<u64>]) -> Vec<Range<u64>> {
+    let mut left = Vec::new();
+    for run in runs {
+        let later = &others[others.partition_point(|other| other.end <= run.start)..];
+        let mut start = run.start;
+        for other in later.iter().take_while(|other| other.start < run.end) {
+            left.push(start..other.start);
+            start = other.end;
+        }
+        left.push(start..run.end);
+    }
+    left.retain(|run| !run.is_empty());
+    left
+}
+
+/// Adds the writes that delete a run of a queue's messages.
+pub(super) fn delete(
+    (shard, generation, queue): (ShardId, u32, QueueId),
+    run: Range<u64>,
+    writes: &mut Vec<Write>,
+) {
+    let key = |position| state_keys::message_key(shard, generation, queue, position).into();
+    if run.end - run.start < RANGE_MIN {
+        writes.extend(run.map(|position| Write::Delete(key(position))));
+    } else {
+        writes.push(Write::DeleteRange(key(run.start), key(run.end)));
+    }
+}
+
+/// Copies the messages of entries up to `through` that are still there to the store. Returns the
+/// bytes of those entries.
+pub(super) fn move_to_store(
+    node: &Node,
+    shard: ShardId,
+    hosted: &mut Hosted,
+    through: u64,
+) -> Result<u64, StorageError> {
+    let mut by_entry: BTreeMap<u64, Vec<(QueueId, &Extent)>> = BTreeMap::new();
+    for (queue, index) in hosted.state.queues() {
+        for extent in index.extents_from(0) {
+            match extent.location {
+                Location::Entry { index, .. } if index > through => break,
+                Location::Entry { index, .. } => {
+                    by_entry.entry(index).or_default().push((queue, extent));
+                }
+                Location::Stored => {}
+            }
+        }
+    }
+    let store = node.storage().state();
+    let (mut writes, mut gathered, mut entry_bytes) = (Vec::new(), 0, 0);
+    for (entry, extents) in by_entry {
+        let payload = read_entry(node, shard, entry)?;
+        entry_bytes += payload.len() as u64;
+        for (queue, extent) in extents {
+            hosted.stored.entry(queue).or_default().add(extent.span());
+            for (position, record) in records_of(extent, &payload) {
+                let key = state_keys::message_key(shard, hosted.generation, queue, position);
+                gathered += record.len();
+                if !planted!(StoredMessagesLost) {
+                    writes.push(Write::Put(key.into(), record));
+                }
+            }
+            if gathered >= WRITE_BYTES {
+                store.write(Space::Message, std::mem::take(&mut writes))?;
+                gathered = 0;
+            }
+        }
+    }
+    if !writes.is_empty() {
+        store.write(Space::Message, writes)?;
+    }
+    for (_, index) in hosted.state.queues_mut() {
+        index.moved_to_store(through);
+    }
+    tracing::debug!(shard = shard.0, through, "messages moved to the store");
+    Ok(entry_bytes)
+}
+
+pub(super) fn read_entry(node: &Node, shard: ShardId, index: u64) -> Result<Bytes, StorageError> {
+    node.shards()
+        .read(shard, index)?
+        .ok_or_else(|| StorageError::Corrupt {
+            what: "an entry that holds messages is missing".into(),
+            place: Place::LogEntry {
+                group: u64::from(shard.0) + 1,
+                index,
+            },
+        })
+}
+
+/// Positions and stored values of an extent's messages that are still there.
+pub(super) fn records_of<'a>(
+    extent: &'a Extent,
+    payload: &'a Bytes,
+) -> impl Iterator<Item = (u64, Bytes)> + 'a {
+    (0..extent.count)
+        .filter(|n| extent.has(*n))
+        .filter_map(move |n| {
+            let Location::Entry {
+                items_at, block_at, ..
+            } = extent.location
+            else {
+                return None;
+            };
+            let (start, len) = record_at(payload, items_at, block_at, n)?;
+            let record = payload.slice(start as usize..(start + len) as usize);
+            Some((
+                extent.first + u64::from(n),
+                stored::value(record, extent.traits.arrived_ms),
+            ))
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn gone(occupied: &mut Occupied, index: &Index) -> Vec<(u64, u64)> {
+        let gone = occupied.take_gone(index).into_iter();
+        gone.map(|run| (run.start, run.end)).collect()
+    }
+
+    #[test]
+    fn a_message_that_stays_keeps_no_others_in_the_store() {
+        let mut index = Index::default();
+        for _ in 0..3 {
+            index.arrive(4000, 4000, Location::Stored);
+        }
+        let mut occupied = Occupied::before(index.next());
+        assert_eq!(gone(&mut occupied, &index), [(0, 1)]);
+        index.remove(2, 2000);
+        assert_eq!(gone(&mut occupied, &index), [], "not worth it yet");
+        index.remove(2, 8099);
+        assert_eq!(gone(&mut occupied, &index), [(2, 4001), (4001, 8101)]);
+        assert_eq!(gone(&mut occupied, &index), [], "once only");
+        index.remove(1, 1);
+        assert_eq!(gone(&mut occupied, &index), [(1, 4001)]);
+    }
+}

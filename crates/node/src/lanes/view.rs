@@ -1,0 +1,138 @@
+//! A view of a shard's state, for a replica that lacks what the log no longer has.
+
+use super::stored_messages::{read_entry, records_of};
+use super::{Hosted, state_keys};
+use crate::node::Node;
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use warren_model::{QueueId, ShardId, planted};
+use warren_queue::index::{Extent, Index, Location};
+use warren_storage::{Place, Space, StorageError};
+
+/// A shard's state, read as it is sent.
+pub(super) struct View {
+    node: Arc<Node>,
+    shard: ShardId,
+    generation: u32,
+    queues: VecDeque<(QueueId, Index)>,
+    /// Extents of the queue that is being read.
+    extents: VecDeque<Extent>,
+    queue: QueueId,
+    ready: VecDeque<Result<(Bytes, Bytes), StorageError>>,
+    /// The entry that was read last: a fanout leaves many extents of a queue in one.
+    entry: Option<(u64, Bytes)>,
+    /// While it is there, nothing goes from log or store that the view refers to.
+    _pin: Arc<()>,
+}
+
+impl View {
+    /// The state as it is now.
+    pub(super) fn of(node: Arc<Node>, shard: ShardId, hosted: &mut Hosted) -> Self {
+        let pin = Arc::new(());
+        hosted.views.push(Arc::downgrade(&pin));
+        let sessions = hosted.state.sessions();
+        let sessions = state_keys::encode_sessions(sessions.filter(|_| !planted!(DedupLostInView)));
+        let mut first = VecDeque::new();
+        let applied = hosted.state.applied().to_be_bytes();
+        first.push_back(Ok((
+            Bytes::from_static(&[state_keys::APPLIED]),
+            Bytes::copy_from_slice(&applied),
+        )));
+        first.push_back(Ok((
+            Bytes::from_static(&[state_keys::SESSIONS]),
+            sessions.into(),
+        )));
+        if !hosted.state.refusals().is_empty() {
+            let refusals = hosted.state.refusals().encode();
+            first.push_back(Ok((
+                Bytes::from_static(&[state_keys::REFUSALS]),
+                refusals.into(),
+            )));
+        }
+        Self {
+            node,
+            shard,
+            generation: hosted.generation,
+            queues: hosted
+                .state
+                .queues()
+                .map(|(id, index)| (id, index.clone()))
+                .collect(),
+            extents: VecDeque::new(),
+            queue: QueueId::default(),
+            ready: first,
+            entry: None,
+            _pin: pin,
+        }
+    }
+
+    fn message(&self, position: u64, record: Bytes) -> (Bytes, Bytes) {
+        let mut key = vec![state_keys::MESSAGE];
+        key.extend_from_slice(&self.queue.0.to_be_bytes());
+        key.extend_from_slice(&position.to_be_bytes());
+        (key.into(), record)
+    }
+
+    fn read(&mut self, extent: &Extent) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
+        if let Location::Entry { index, .. } = extent.location {
+            let payload = match self.entry.take() {
+                Some((known, payload)) if known == index => payload,
+                Some(_) | None => read_entry(&self.node, self.shard, index)?,
+            };
+            self.entry = Some((index, payload.clone()));
+            return Ok(records_of(extent, &payload)
+                .map(|(position, record)| self.message(position, record))
+                .collect());
+        }
+        let store = self.node.storage().state();
+        let mut records = Vec::new();
+        for n in (0..extent.count).filter(|n| extent.has(*n)) {
+            let position = extent.first + u64::from(n);
+            let key = state_keys::message_key(self.shard, self.generation, self.queue, position);
+            let record = store
+                .get(Space::Message, &key)?
+                .ok_or_else(|| StorageError::Corrupt {
+                    what: format!(
+                        "message {position} of queue {} of shard {} is missing",
+                        self.queue.0, self.shard.0
+                    ),
+                    place: Place::State {
+                        space: Space::Message,
+                    },
+                })?;
+            records.push(self.message(position, record));
+        }
+        Ok(records)
+    }
+}
+
+impl Iterator for View {
+    type Item = Result<(Bytes, Bytes), StorageError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some(record) = self.ready.pop_front() {
+                return Some(record);
+            }
+            if let Some(extent) = self.extents.pop_front() {
+                match self.read(&extent) {
+                    Ok(records) => self.ready.extend(records.into_iter().map(Ok)),
+                    Err(error) => {
+                        self.queues.clear();
+                        self.extents.clear();
+                        return Some(Err(error));
+                    }
+                }
+                continue;
+            }
+            let (queue, index) = self.queues.pop_front()?;
+            self.queue = queue;
+            let mut key = vec![state_keys::QUEUE];
+            key.extend_from_slice(&queue.0.to_be_bytes());
+            self.ready
+                .push_back(Ok((key.into(), index.all_stored().encode().into())));
+            self.extents = index.extents_from(0).cloned().collect();
+        }
+    }
+}
