@@ -9,6 +9,8 @@ export type Page<T> = {
   page_count: number;
   filtered_count: number;
   total_count: number;
+  /** The page's own: why the node has refused the search. */
+  refusal?: string;
 };
 export type Session = {
   name: string;

@@ -215,6 +215,19 @@ def test_queues_are_found_and_sorted_by_keyboard(tab):
     expect(tab.main.locator("h1")).to_have_text("shipping.standard")
 
 
+def test_a_list_has_no_dead_end(api, vhost, tab):
+    api.post("definitions", vhost, body=shop.definitions({"fan": "direct"}, [("fan", "q", f"key-{n:02}", {}) for n in range(21)]))
+    tab.go("exchanges", vhost, "fan")
+    tab.press("Next page")
+    expect(tab.rows()).to_have_count(1)
+    tab.destroy("Unbind", "fan")
+    expect(tab.rows()).to_have_count(20)
+    tab.page.goto(tab.origin + "#/queues?name=^(bill")
+    expect(tab.main).to_contain_text("no regular expression")
+    tab.fill(tab.main, Find_queues="^(bill|mail)")
+    expect(tab.rows().get_by_role("link")).to_have_text(["billing", "mail"])
+
+
 def test_every_node_knows_the_lag_of_replicas(cluster, tab):
     tab.go("queues", "/", "refunds")
     expect(tab.rows(within=tab.card("Replicas"))).to_have_text([re.compile(r"(leader|follower)\d+$")] * 3)

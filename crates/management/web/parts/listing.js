@@ -37,7 +37,8 @@ export class Listing {
   async load(target) {
     const [name, page] = [this.#chosen("name"), this.#chosen("page")];
     try {
-      return await get(target, {
+      /** @type {Page<Row>} */
+      const found = await get(target, {
         page: page ?? 1,
         page_size: this.size,
         name,
@@ -45,12 +46,18 @@ export class Listing {
         sort: this.#chosen("sort"),
         sort_reverse: this.#chosen("reverse"),
       });
+      if (found.items.length || !page) return found;
     } catch (error) {
-      if (!(page && error instanceof Refusal && error.status === 400)) throw error;
-      // The list has become shorter than the chosen page.
-      this.view.query.delete(`${this.prefix}page`);
-      return this.load(target);
+      if (!(error instanceof Refusal && error.status === 400)) throw error;
+      if (!page) {
+        // Every regular expression is wrong at some point of its typing.
+        const all = await get(target, { page: 1, page_size: 1 });
+        return { ...all, items: [], page_count: 0, refusal: error.message };
+      }
     }
+    // The list has become shorter than the chosen page.
+    this.view.query.delete(`${this.prefix}page`);
+    return this.load(target);
   }
 
   /** @param {Page<Row>} page @param {string} things @param {(Column<Row> | false)[]} columns */
@@ -73,6 +80,7 @@ export class Listing {
 
   /** @param {Page<Row>} page @param {string} things @param {(Column<Row> | false)[]} columns */
   table(page, things, columns) {
+    if (page.refusal) return h("pre", "failure padded", page.refusal);
     return table(page.items, `No ${things}${page.total_count ? " match" : ""}.`, columns, {
       by: this.#chosen("sort") ?? "",
       reverse: !!this.#chosen("reverse"),
