@@ -228,6 +228,13 @@ def test_a_list_has_no_dead_end(api, vhost, tab):
     expect(tab.rows().get_by_role("link")).to_have_text(["billing", "mail"])
 
 
+def test_what_others_add_and_delete_meanwhile_is_told_of(api, tab, vhost):
+    api.put("queues", vhost, "mail", body={"durable": True})
+    tab.go("queues")
+    expect(tab.rows("mail").locator("td:nth-child(2)")).to_have_text(["/", vhost])
+    expect(tab.page.get_by_label("Scope")).to_contain_text(vhost)
+
+
 def test_every_node_knows_the_lag_of_replicas(cluster, tab):
     tab.go("queues", "/", "refunds")
     expect(tab.rows(within=tab.card("Replicas"))).to_have_text([re.compile(r"(leader|follower)\d+$")] * 3)

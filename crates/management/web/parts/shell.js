@@ -19,7 +19,7 @@ export class Shell extends HTMLElement {
 
   connectedCallback() {
     const { signal } = this.#listening;
-    addEventListener("hashchange", () => this.#go(), { signal });
+    addEventListener("hashchange", () => this.#move(), { signal });
     addEventListener("warren-change", () => this.#refresh(), { signal });
     addEventListener("visibilitychange", () => document.hidden || this.#refresh(), { signal });
     addEventListener("resize", () => this.#view?.draw(), { signal });
@@ -30,6 +30,14 @@ export class Shell extends HTMLElement {
 
   disconnectedCallback() {
     this.#listening.abort();
+  }
+
+  /** Others add virtual hosts and change rights while the page is open. */
+  async #move() {
+    this.#go();
+    const before = JSON.stringify(session);
+    await loadSession().catch(console.warn);
+    if (JSON.stringify(session) !== before) this.#redraw();
   }
 
   #go() {
@@ -72,6 +80,10 @@ export class Shell extends HTMLElement {
   async #refresh() {
     // A change may have been one of the user's own rights. The view tells of a failure.
     await loadSession().catch(console.warn);
+    this.#redraw();
+  }
+
+  #redraw() {
     if (!this.isConnected) return;
     this.#drawSide();
     this.#view?.refresh();
