@@ -123,6 +123,7 @@ export type Message = {
   payload: string;
   payload_bytes: number;
   payload_encoding: string;
+  age_ms: number;
   reason?: string;
 };
 export type Handled = { messages: number; more: boolean };

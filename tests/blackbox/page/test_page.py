@@ -19,7 +19,8 @@ pytestmark = pytest.mark.alone("a browser takes a whole processor")
 
 #: Names of screenshots, the addresses of their views, and a text that each must show.
 VIEWS = {
-    "overview": ([""], "shipping.express"), "queues": (["queues"], MARKUP), "queue": (["queues", "/", "billing"], "billing-worker"),
+    "overview": ([""], "shipping.express"), "queues": (["queues"], MARKUP),
+    "queue": (["queues", "/", "billing"], re.compile(r"Acknowledged[\d.]+ a second.*billing-worker")),
     "exchanges": (["exchanges"], "amq.default"), "exchange": (["exchanges", "/", "notify"], MARKUP), "topology": (["topology"], "10 of 10 bindings"),
     "ring": (["ring"], "node3"), "connections": (["connections"], MARKUP), "channels": (["channels"], "(1)"), "policies": (["policies"], "catch-all"),
     "limits": (["limits"], "No limits"), "vhosts": (["vhosts"], "1 virtual host"), "users": (["users"], "administrator"),
@@ -139,12 +140,13 @@ def holds(api, vhost, queue, **fields):
 
 def test_messages_are_looked_at_returned_and_moved(api, vhost, tab):
     api.put("queues", vhost, "dead", body={"durable": True})
-    api.put("queues", vhost, "work", body={"durable": True, "arguments": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}})
+    api.put("queues", vhost, "work", body={"durable": True, "arguments": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead", "x-max-length": 500}})
     api.put("policies", vhost, "hour", body={"pattern": "work", "definition": {"message-ttl": 3_600_000}})
     api.put("operator-policies", vhost, "cap", body={"pattern": "work", "definition": {"max-length": 99}})
     tab.go("queues", vhost, "work")
     for rule, source in (("dead-letter-routing-key dead", "argument"), ("message-ttl 3600000", "policy hour"), ("max-length 99", "operator policy cap")):
         expect(tab.rows(rule).locator("td").last).to_have_text(source)
+    expect(tab.card("Details")).to_contain_text("x-max-length: 500")
     tab.press("Publish")
     tab.submit(Payload=MARKUP, Headers=f"note = {MARKUP}\nid = 9007199254740993")
     expect(tab.card("Details")).to_contain_text(re.compile(r"Oldest message\d.*go to amq.default with key dead"))
@@ -153,6 +155,7 @@ def test_messages_are_looked_at_returned_and_moved(api, vhost, tab):
     tab.press("Look")
     expect(tab.card("Messages").locator("pre")).to_have_text(MARKUP)
     expect(tab.card("Messages")).to_contain_text("9007199254740993")
+    expect(tab.card("Messages")).to_contain_text(re.compile(r"\d m?s old"))
     tab.shoot("queue-messages")
     tab.press("Resume")
     assert not take(api, vhost, "work", "reject_requeue_false")["redelivered"], "a look leaves no mark"

@@ -4,7 +4,7 @@
 /** @import { Content } from "../lib/dom.js" */
 import { parseExactly, path, search, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { bytes, counted, exchangeName, number } from "../lib/format.js";
+import { bytes, counted, duration, exchangeName, number } from "../lib/format.js";
 import { actionButton } from "./dialog.js";
 import { badge, card, code, empty, fieldTable } from "./widgets.js";
 
@@ -67,6 +67,7 @@ function message(of, place) {
       exchangeName(of.exchange),
       code(of.routing_key),
       badge(bytes(of.payload_bytes)),
+      of.age_ms > 0 && badge(`${duration(of.age_ms)} old`),
       of.payload_encoding === "base64" && badge("base64"),
       of.payload.length > LETTERS_MAX && badge(`cut to ${number(LETTERS_MAX)} characters`, "warn"),
       of.redelivered && badge("redelivered", "warn"),

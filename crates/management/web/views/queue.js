@@ -3,7 +3,7 @@
 /** @import { Binding, History, Page, Permitted, Queue, Replicas } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { bytes, duration, number } from "../lib/format.js";
+import { bytes, duration, number, rate } from "../lib/format.js";
 import { permitted } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
@@ -13,7 +13,7 @@ import { messageActions, parkedActions, queueActions } from "../parts/queue-acti
 import { deadLetters, rulesCard } from "../parts/rules.js";
 import { table } from "../parts/table.js";
 import { traffic } from "../parts/traffic.js";
-import { card, empty, facts, features, heading, notice, state } from "../parts/widgets.js";
+import { card, empty, facts, features, heading, notice, pairs, state } from "../parts/widgets.js";
 
 /**
  * @typedef {object} Data
@@ -81,14 +81,24 @@ export class QueueView extends View {
 /** @param {Queue} queue */
 function details(queue) {
   const ifAny = (/** @type {number | undefined} */ count) => !!count && number(count);
+  const rated = (/** @type {string} */ name) => {
+    const perSecond = rate(queue.message_stats, name);
+    return perSecond > 0 && `${number(perSecond)} a second`;
+  };
   return facts({
     "Oldest message": queue.oldest_message_age_ms ? duration(queue.oldest_message_age_ms) : "–",
     Size: bytes(queue.message_bytes),
     Consumers: number(queue.consumers),
+    Acknowledged: rated("ack"),
+    Redelivered: rated("redeliver"),
+    "Dead-lettered": rated("dead_letter"),
+    Dropped: rated("drop"),
     Delayed: ifAny(queue.messages_delayed),
     Parked: ifAny(queue.messages_parked),
     "Dead-lettering": ifAny(queue.messages_dead_lettering),
     "Dead letters": deadLetters(queue),
+    // A rule shows only the value that won, while a declaration has to repeat them all.
+    Arguments: Object.keys(queue.arguments).length > 0 && pairs(queue.arguments),
   });
 }
 
