@@ -104,6 +104,7 @@ def test_a_queue_and_an_exchange_from_declaration_to_deletion(api, vhost, tab):
     assert api.get("queues", vhost, MARKUP)["arguments"] == {"x-queue-type": "quorum", "x-max-length": 7}
     tab.go("exchanges")
     tab.press("Add exchange")
+    assert sorted(tab.dialog.get_by_label("Type").locator("option").all_inner_texts()) == [kind["name"] for kind in api.get("overview")["exchange_types"]]
     tab.submit(Name=MARKUP, Virtual_host=vhost)
     tab.main.get_by_role("link", name=MARKUP).click()
     tab.press("Bind", tab.card("Routes to"))

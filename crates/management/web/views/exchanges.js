@@ -14,7 +14,8 @@ import { publishButton } from "../parts/publish.js";
 import { vhostColumn } from "../parts/table.js";
 import { button, card, exchangeLink, facts, features, heading, pairs } from "../parts/widgets.js";
 
-const TYPES = ["direct", "topic", "fanout", "headers", "x-consistent-hash"];
+const TYPES = ["direct", "topic", "fanout", "headers", "x-consistent-hash", "x-delayed-message"];
+const ARGUMENTS = ["alternate-exchange", "hash-header", "hash-property", "x-delayed-type"];
 
 /** @extends {View<Page<Declared>>} */
 export class ExchangesView extends View {
@@ -118,7 +119,7 @@ function declare() {
         checkbox("Auto-delete", "auto_delete"),
         checkbox("Internal", "internal"),
       ),
-      pairsField("Arguments", "arguments", ["alternate-exchange"]),
+      pairsField("Arguments", "arguments", ARGUMENTS),
     ],
     act: (form) =>
       put(path`exchanges/${form.vhost}/${form.name}`, {
