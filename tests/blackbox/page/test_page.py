@@ -309,6 +309,7 @@ def test_a_tenant_is_set_up_and_taken_away(cluster, api, tab):
         tab.press("Save")
         expect(tab.dialog).to_contain_text(refusal)
     tab.submit(Name=MARKUP, Password="p")
+    expect(tab.rows("No permissions").get_by_role("link")).to_have_text([MARKUP])
     tab.press("Edit", tab.rows(MARKUP))
     tab.dialog.get_by_label("monitoring").check()
     tab.submit()

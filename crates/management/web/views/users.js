@@ -18,24 +18,32 @@ const TAGS = {
   administrator: "sees and changes everything",
 };
 
-/** @extends {View<Page<User>>} */
+/** @typedef {[Page<User>, Pick<User, "name">[]]} Data The users, and those without permissions. */
+
+/** @extends {View<Data>} */
 export class UsersView extends View {
   /** @type {Listing<User>} */
   #listing = new Listing(this);
 
   load() {
-    return this.#listing.load("users");
+    return Promise.all([
+      this.#listing.load("users"),
+      get("users/without-permissions", { columns: "name" }),
+    ]);
   }
 
-  /** @param {Page<User>} page */
-  render(page) {
+  /** @param {Data} data */
+  render([page, without]) {
+    const lockedOut = new Set(without.map(({ name }) => name));
     return [
       heading("Users", counted(page.total_count, "user"), button("Add user", edit, "primary")),
       this.#listing.card(page, "users", [
         {
           title: "Name",
-          cell: ({ name }) =>
+          cell: ({ name }) => [
             h("a", { href: address("permissions") + search({ user: name }) }, name),
+            lockedOut.has(name) && h("small", "lacking", "No permissions: its clients are refused"),
+          ],
           sort: "name",
         },
         {
