@@ -244,6 +244,8 @@ export type Step = {
   alternate_outcome: string | null;
 };
 export type Explanation = {
+  /** The page's own: why there is none. */
+  failure?: string;
   error: string | null;
   unroutable: string | null;
   queues: { name: string }[];

@@ -253,7 +253,11 @@ def test_the_way_of_a_message_lights_up(tab):
     expect(lit).to_have_text(["audit", "billing", "shipping.express"])
     expect(tab.rows("refunds")).to_contain_text("word 2 ('refund') finds nothing that fits")
     tab.shoot("topology-traced")
-    tab.fill(tab.main, Routing_key="typo")
+    tab.fill(tab.main, Headers='speed = "standard"')
+    expect(lit).to_have_text(["audit", "billing", "shipping.standard"])
+    tab.fill(tab.main, Headers='speed = "5"')
+    expect(tab.main).to_contain_text("It cannot be traced")
+    tab.fill(tab.main, Routing_key="typo", Headers="")
     expect(lit).to_have_text(["lost-and-found"])
 
     def width(edge):

@@ -3,11 +3,11 @@
 /** @import { Explanation, Topology } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
-import { counted, exchangeName, number, reason } from "../lib/format.js";
+import { counted, exchangeName, number, plain, reason } from "../lib/format.js";
 import { scope, vhosts } from "../lib/session.js";
 import { TYPING_MS, View } from "../lib/view.js";
 import { destination } from "../parts/bindings.js";
-import { field, input, select, splitPairs } from "../parts/fields.js";
+import { field, input, readPairs, select } from "../parts/fields.js";
 import { table } from "../parts/table.js";
 import { card, code, empty, heading, notice, pairs } from "../parts/widgets.js";
 import { Graph } from "../topology/graph.js";
@@ -28,7 +28,8 @@ export class TopologyView extends View {
     const [topology, trace] = await Promise.all([
       get(path`topology/${vhost}`, { name: this.query.get("name") }),
       this.#trace(vhost).catch((error) => ({
-        error: reason(error),
+        failure: reason(error),
+        error: null,
         unroutable: null,
         queues: [],
         steps: [],
@@ -41,7 +42,7 @@ export class TopologyView extends View {
   async #trace(vhost) {
     const exchange = this.query.get("exchange");
     if (!exchange) return undefined;
-    const header = splitPairs(this.query.get("headers") ?? "").map((pair) => pair.join("="));
+    const header = Object.entries(readPairs(this.query.get("headers") ?? "")).map(traceable);
     return get("routing/explain", { vhost, exchange, header, routing_key: this.query.get("key") });
   }
 
@@ -141,8 +142,20 @@ export class TopologyView extends View {
   }
 }
 
+/**
+ * The node reads whole numbers and truth values, and takes all else for a string.
+ * @param {[string, unknown]} header
+ */
+function traceable([name, value]) {
+  const text = plain(value);
+  if ((typeof value === "string") === /^([+-]?\d+|true|false)$/.test(text))
+    throw new Error(`A trace cannot give “${name}” the value ${JSON.stringify(value)}.`);
+  return `${name}=${text}`;
+}
+
 /** @param {Explanation} trace */
-function outcome({ error, unroutable, queues }) {
+function outcome({ failure, error, unroutable, queues }) {
+  if (failure) return notice("warn", "It cannot be traced", failure);
   if (error) return notice("bad", "It would be refused", error);
   if (!queues.length) return notice("warn", "It would reach no queue", unroutable);
   const names = queues
