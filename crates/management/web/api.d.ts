@@ -33,7 +33,9 @@ export type Overview = {
   queue_totals: Totals;
   object_totals: Record<string, number>;
   silent_nodes: string[];
+  listeners?: Listener[];
 };
+export type Listener = { node: string; protocol: string; port: number };
 export type Figures = Record<"publish" | "deliver" | "ready" | "unacked", number>;
 export type Sample = Figures & { age_ms: number };
 export type Load = { processors_used: number; round_trips_ms: Record<string, number> };

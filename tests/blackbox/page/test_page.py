@@ -389,7 +389,9 @@ def test_history_is_there_at_the_first_look_and_true(cluster, new_tab):
         return len(rates) >= 4 and statistics.median(rates) == pytest.approx(shop.A_SECOND, rel=0.1)
 
     eventually(is_true, 60, "a node that nobody looked at has recorded the rate at another")
-    chart = new_tab(3).log_in().card("Messages a second").get_by_role("group")
+    tab = new_tab(3).log_in()
+    expect(tab.card("node2")).to_contain_text(f"amqp {cluster.amqp(2)[1]}")
+    chart = tab.card("Messages a second").get_by_role("group")
     assert sum(line.get_attribute("d").count(" ") for line in chart.locator(".publish .line").all()) >= 4
     eventually(lambda: chart.press("ArrowLeft") or re.search(r"In \d", chart.inner_text()), 30, "the arrow keys read a sample")
 

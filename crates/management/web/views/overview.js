@@ -1,6 +1,6 @@
 // The first view: troubles, traffic, nodes and the busiest queues.
 
-/** @import { History, Load, Member, Totals } from "../api.js" */
+/** @import { History, Listener, Load, Member, Totals } from "../api.js" */
 /** @import { Findings } from "../parts/problems.js" */
 import { get, path, Refusal } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -47,7 +47,7 @@ export class OverviewView extends View {
         h(
           "div",
           "columns narrow",
-          nodes.map((node) => nodeCard(node, history.loads[node.name])),
+          nodes.map((node) => nodeCard(node, overview.listeners ?? [], history.loads[node.name])),
         ),
       card("Busiest queues", busiest(history)),
     ];
@@ -65,8 +65,8 @@ async function failureOf(check) {
   }
 }
 
-/** @param {Member} node @param {Load} [load] */
-function nodeCard(node, load) {
+/** @param {Member} node @param {Listener[]} listeners @param {Load} [load] */
+function nodeCard(node, listeners, load) {
   if (!node.running) return card(node.name, empty("It does not answer."), state("down"));
   const links = node.cluster_links.map(({ name }) => name).sort();
   const used = load?.processors_used;
@@ -83,6 +83,13 @@ function nodeCard(node, load) {
     ),
     Disk: `${bytes(node.disk_free)} free`,
     Clients: counted(node.connections, "connection"),
+    Ports: h(
+      "span",
+      "row",
+      listeners
+        .filter((at) => at.node === node.name)
+        .map((at) => badge(`${at.protocol} ${at.port}`)),
+    ),
     Links:
       links.length > 0 &&
       h(
