@@ -237,6 +237,13 @@ def test_what_others_add_and_delete_meanwhile_is_told_of(api, tab, vhost):
     tab.go("queues")
     expect(tab.rows("mail").locator("td:nth-child(2)")).to_have_text(["/", vhost])
     expect(tab.page.get_by_label("Scope")).to_contain_text(vhost)
+    tab.go("queues", vhost, "mail")
+    tab.page.route("**/pause", lambda route: api.delete("queues", vhost, "mail") and route.continue_())
+    tab.press("Pause")
+    expect(tab.page.get_by_role("status")).to_contain_text("Failed: no queue 'mail'")
+    tab.page.reload()
+    tab.main.get_by_role("link", name="Back to the list").click()
+    expect(tab.main.locator("h1")).to_have_text("Queues")
 
 
 def test_every_node_knows_the_lag_of_replicas(cluster, tab):

@@ -17,6 +17,7 @@ export class View extends HTMLElement {
   /** @type {Data | undefined} */
   #data;
   #failure = "";
+  #isGone = false;
   #loadedAt = new Date();
   #timer = 0;
   /** An answer counts only if no newer question was asked. */
@@ -58,12 +59,13 @@ export class View extends HTMLElement {
     const [turn, begun] = [this.#cancel(), performance.now()];
     const [outcome] = await Promise.allSettled([this.load()]);
     if (turn !== this.#turn) return;
+    this.#isGone = false;
     if (outcome.status === "fulfilled") {
       [this.#data, this.#failure, this.#loadedAt] = [outcome.value, "", new Date()];
     } else {
       this.#failure = reason(outcome.reason);
-      const isGone = outcome.reason instanceof Refusal && outcome.reason.status === 404;
-      if (isGone) this.#data = undefined;
+      this.#isGone = outcome.reason instanceof Refusal && outcome.reason.status === 404;
+      if (this.#isGone) this.#data = undefined;
     }
     // A node that takes long is asked less often.
     const pause = Math.max(this.periodMs, Math.min(15_000, 3 * (performance.now() - begun)));
@@ -72,6 +74,7 @@ export class View extends HTMLElement {
   }
 
   draw() {
+    if (this.#isGone) return update(this, absence(this.#failure));
     const data = this.#data;
     const age = data && `The view is from ${this.#loadedAt.toLocaleTimeString()}. Trying again.`;
     const said = [h("strong", "", this.#failure), h("p", "", age || "")];
@@ -96,4 +99,14 @@ export class View extends HTMLElement {
     this.#cancel();
     this.#timer = setTimeout(() => this.refresh(), delayMs);
   }
+}
+
+/** @param {string} why Objects come and go with their clients: that is no fault of the node. */
+function absence(why) {
+  const [section] = location.hash.slice(2).split(/[/?]/);
+  return [
+    h("h1", "", "Not there"),
+    h("p", { role: "alert" }, `The node says: ${why}.`),
+    h("p", "", h("a", { class: "button", href: address(section) }, "Back to the list")),
+  ];
 }

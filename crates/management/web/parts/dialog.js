@@ -43,7 +43,7 @@ export function ask({ title, body, verb, destroys, act, preview }) {
       dialog.close();
     } catch (error) {
       if (dialog.open) failure.textContent = reason(error);
-      else toast(reason(error));
+      else toast(reason(error), true);
     }
     submit.disabled = false;
   };
@@ -94,7 +94,7 @@ export function actionButton(label, act) {
   return button(label, () =>
     act().then(
       (said) => said && changed(said),
-      (error) => toast(reason(error)),
+      (error) => toast(reason(error), true),
     ),
   );
 }
@@ -106,8 +106,8 @@ function changed(outcome) {
 }
 
 /** @param {string} text */
-function toast(text) {
-  const note = h("p", "", text);
+function toast(text, hasFailed = false) {
+  const note = hasFailed ? h("p", "bad", `Failed: ${text}`) : h("p", "", text);
   document.querySelector(".toasts")?.replaceChildren(note);
   setTimeout(() => note.remove(), TOAST_MS);
 }
