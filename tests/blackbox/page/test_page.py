@@ -411,3 +411,4 @@ def test_every_view(new_tab, suffix, options):
         tab.go(*address)
         expect(tab.main).to_contain_text(text)
         tab.shoot(name + suffix)
+        assert tab.main.locator(".scrolls:has(table)").evaluate_all("all => all.every(box => box.scrollWidth <= box.clientWidth)"), f"{name} cuts a table off"

@@ -42,7 +42,7 @@ export class Bindings {
         ? { title: "To", cell: (b) => destination(b.vhost, b) }
         : { title: "From", cell: (b) => exchangeLink(b.vhost, b.source) },
       { title: "Key", cell: (b) => code(b.routing_key) },
-      { title: "Arguments", cell: (b) => pairs(b.arguments), wide: true },
+      { title: "Arguments", cell: (b) => pairs(b.arguments) },
       { title: "", cell: (b) => unbindButton(b, may), end: true },
     ]);
     return card(title, body, this.listing.pager(page), binds && button("Bind", () => this.#bind()));

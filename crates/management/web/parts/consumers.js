@@ -12,7 +12,7 @@ export function consumersCard(consumers) {
       { title: "Tag", cell: (c) => c.consumer_tag },
       { title: "Queue", cell: (c) => link("queues", c.queue.vhost, c.queue.name) },
       { title: "Channel", cell: (c) => link("channels", c.channel_details.name), wide: true },
-      { title: "Acks", cell: (c) => (c.ack_required ? "manual" : "automatic"), wide: true },
+      { title: "Acks", cell: (c) => (c.ack_required ? "manual" : "automatic") },
       { title: "State", cell: (c) => state(c.active ? "active" : "waiting") },
       { title: "Prefetch", count: (c) => c.prefetch_count, wide: true },
     ]),

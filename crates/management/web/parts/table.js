@@ -19,6 +19,8 @@ import { empty } from "./widgets.js";
 /** @typedef {{by: string, reverse: boolean, change(by: string, reverse: boolean): void}} Order */
 
 const ROWS_MAX = 200;
+/** With more columns, a phone shows each row as a name with its values below. Buttons take two. */
+const PHONE_COLUMNS_MAX = 3;
 
 /**
  * @template Row
@@ -28,6 +30,7 @@ const ROWS_MAX = 200;
 export function table(rows, ifNone, wanted, order) {
   if (!rows.length) return empty(ifNone);
   const columns = wanted.filter((column) => column !== false);
+  const onPhone = columns.reduce((sum, { wide, title }) => sum + (wide ? 0 : title ? 1 : 2), 0);
   const line = (/** @type {Row} */ row) =>
     h(
       "tr",
@@ -39,7 +42,7 @@ export function table(rows, ifNone, wanted, order) {
     "scrolls",
     h(
       "table",
-      "",
+      onPhone > PHONE_COLUMNS_MAX ? "stacks" : "",
       h(
         "thead",
         "",
@@ -60,9 +63,10 @@ const classes = ({ count, end, wide }) => `${count || end ? "end" : ""} ${wide ?
 
 /** @template Row @param {Column<Row>} column @param {Row} row */
 function cell(column, row) {
-  if (!column.count) return h("td", classes(column), column.cell?.(row));
-  const value = column.count(row);
-  return h("td", `${classes(column)} ${value ? "" : "muted"}`, number(value));
+  const value = column.count?.(row);
+  const kind = `${classes(column)} ${column.count && !value ? "muted" : ""}`;
+  const content = column.count ? number(value) : column.cell?.(row);
+  return h("td", { class: kind, "data-title": column.title || null }, content);
 }
 
 /** @template Row @param {Column<Row>} column @param {Order} [order] */

@@ -61,7 +61,7 @@ export class PoliciesView extends View {
         vhostColumn(),
         { title: "Pattern", cell: (p) => code(p.pattern) },
         { title: "Applies to", cell: (p) => p["apply-to"], wide: true },
-        { title: "Definition", cell: (p) => pairs(p.definition), wide: may },
+        { title: "Definition", cell: (p) => pairs(p.definition) },
         { title: "Priority", count: (p) => p.priority, sort: "priority", wide: true },
         may && {
           title: "",
