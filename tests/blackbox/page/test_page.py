@@ -112,6 +112,7 @@ def test_a_queue_and_an_exchange_from_declaration_to_deletion(api, vhost, tab):
     tab.press("Publish")
     tab.press("Publish", tab.dialog)
     expect(tab.dialog).to_contain_text("reached no queue")
+    expect(tab.dialog.locator("button.primary")).to_be_focused()
     tab.submit(Routing_key=MARKUP, Payload="hello", Headers="id = 9007199254740993", Properties="message_id = 12")
     [message] = api.post("queues", vhost, MARKUP, "get", body={"count": 9, "ackmode": "ack_requeue_true", "encoding": "auto"})
     assert (message["payload"], message["properties"]) == ("hello", {"delivery_mode": 2, "message_id": "12", "headers": {"id": 9007199254740993}})
@@ -282,8 +283,9 @@ def test_a_thousand_bindings_and_a_cycle_stay_readable(api, vhost, tab):
     tab.fill(tab.main, Exchange="devices", Routing_key="id.777")
     expect(tab.main.locator(".box.queue.lit title")).to_have_text(["device-777"])
     tab.shoot("topology-folded")
-    tab.main.locator(".box.fold", has_text="995 more").click()
+    tab.main.locator(".box.fold", has_text="995 more").press("Enter")
     expect(tab.main).to_contain_text("41 of 1,002 bindings shown")
+    expect(tab.main.locator(".box.fold")).to_be_focused()
     tab.fill(tab.main, Exchange="", Find_names_and_keys="ID.555")
     expect(tab.main.locator(".box.queue title")).to_have_text(["device-555"])
 

@@ -37,6 +37,7 @@ export function ask({ title, body, verb, destroys, act, preview }) {
   const dialog = h("dialog", { "aria-label": title, onclose: () => dialog.remove() }, form);
   form.onsubmit = async (event) => {
     event.preventDefault();
+    const focused = /** @type {HTMLElement} */ (document.activeElement);
     submit.disabled = true;
     try {
       changed(await act(valuesOf(form)));
@@ -46,6 +47,8 @@ export function ask({ title, body, verb, destroys, act, preview }) {
       else toast(reason(error), true);
     }
     submit.disabled = false;
+    // A button that is disabled loses the focus.
+    if (dialog.open && document.activeElement === document.body) focused.focus();
   };
   if (preview) follow(form, outlook, preview);
   document.body.append(dialog);

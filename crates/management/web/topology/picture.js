@@ -94,13 +94,16 @@ function edgeShape({ from, to, label, why, lit, dashed }, d, [x, y], share) {
 function boxShape(box, x, layout, { vhost, toggle }) {
   const { y, height } = layout.of(box);
   const isExchange = box.kind === "exchange";
-  const onclick = (/** @type {Event} */ event) => {
+  const onclick = (/** @type {MouseEvent} */ event) => {
     event.preventDefault();
     toggle(box.name);
+    // Another box is in this one's place now. Only the keyboard follows the fold out of sight.
+    const fold = document.querySelector(`[data-folds="${CSS.escape(box.name)}"]`);
+    if (fold instanceof SVGElement) fold.focus({ preventScroll: event.detail > 0 });
   };
   const action =
     box.kind === "fold"
-      ? { href: location.hash, onclick }
+      ? { href: location.hash, onclick, "data-folds": box.name }
       : { href: address(`${box.kind}s`, vhost, box.name) };
   return svg(
     "a",
