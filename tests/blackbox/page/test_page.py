@@ -57,7 +57,7 @@ def test_a_login_holds_on_every_node_until_it_ends(cluster, api, new_tab):
     expect(tab.page.get_by_role("alert")).to_contain_text("Login failed")
     tab.shoot("login")
     tab.log_in("zoë", "sécret:1").page.reload()
-    expect(tab.main).to_contain_text("Overview")
+    expect(tab.main).to_contain_text("You have permissions in no virtual host")
     kept = tab.page.evaluate("({...localStorage, ...sessionStorage})")
     assert list(kept) == ["warren.token"] and not tab.page.context.cookies()
     elsewhere = cluster.api(3)

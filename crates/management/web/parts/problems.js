@@ -3,6 +3,7 @@
 import { h } from "../lib/dom.js";
 /** @import { History, Member, Overview, Ring } from "../api.js" */
 import { bytes, counted, number, rate } from "../lib/format.js";
+import { session } from "../lib/session.js";
 import { address } from "../lib/view.js";
 import { link, notice } from "./widgets.js";
 
@@ -47,6 +48,12 @@ function* ofCluster({ checks: [unhealthy, alarm, expiry], nodes, ring, overview 
       "bad",
       "This node serves no clients",
       `It says: ${unhealthy}. Use another node, and start those that are down.`,
+    );
+  if (!session.vhosts.length)
+    yield notice(
+      "warn",
+      "You have permissions in no virtual host",
+      "Queues and exchanges stay hidden from you until an administrator gives you some.",
     );
   const up = nodes.filter(({ running }) => running).map(({ name }) => name);
   const unled = ring?.placements.filter(({ leader }) => !leader || !up.includes(leader)).length;
