@@ -148,6 +148,7 @@ def test_messages_are_looked_at_returned_and_moved(api, vhost, tab):
     tab.go("queues", vhost, "work")
     for rule, source in (("dead-letter-routing-key dead", "argument"), ("message-ttl 3600000", "policy hour"), ("max-length 99", "operator policy cap")):
         expect(tab.rows(rule).locator("td").last).to_have_text(source)
+    expect(tab.rows("message-ttl").locator("small")).to_have_text("1 h")
     expect(tab.card("Details")).to_contain_text("x-max-length: 500")
     tab.press("Publish")
     tab.submit(Payload=MARKUP, Headers=f"note = {MARKUP}\nid = 9007199254740993")

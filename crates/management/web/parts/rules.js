@@ -3,7 +3,7 @@
 /** @import { Queue, Rule } from "../api.js" */
 import { search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { exchangeName, plain } from "../lib/format.js";
+import { bytes, duration, exchangeName, plain } from "../lib/format.js";
 import { address } from "../lib/view.js";
 import { table } from "./table.js";
 import { card, code, exchangeLink } from "./widgets.js";
@@ -17,10 +17,18 @@ export function rulesCard(queue) {
   return card(
     "Rules",
     table(queue.rules ?? [], "No argument or policy sets any.", [
-      { title: "Rule", cell: (rule) => [rule.key, " ", code(plain(rule.value))] },
+      { title: "Rule", cell: (rule) => [rule.key, " ", code(plain(rule.value)), inWords(rule)] },
       { title: "From", cell: source },
     ]),
   );
+}
+
+/** @param {Rule} rule Nobody reads a day out of 86400000. */
+function inWords({ key, value }) {
+  if (typeof value !== "number" || value < 1000) return false;
+  const isTime = /ttl$|expires$|timeout$|retry-m(in|ax)$/.test(key);
+  const words = isTime ? duration(value) : key.endsWith("-bytes") && bytes(value);
+  return words && h("small", "", words);
 }
 
 /** @param {Queue} queue */
