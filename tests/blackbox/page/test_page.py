@@ -289,6 +289,9 @@ def test_a_thousand_bindings_and_a_cycle_stay_readable(api, vhost, tab):
     expect(tab.main.locator(".box.fold")).to_be_focused()
     tab.fill(tab.main, Exchange="", Find_names_and_keys="ID.555")
     expect(tab.main.locator(".box.queue title")).to_have_text(["device-555"])
+    api.post("bindings", vhost, "e", "amq.headers", "q", "device-1", body={"arguments": {"x-match": "all", "speed": "express"}})
+    tab.fill(tab.main, Find_names_and_keys="speed")
+    expect(tab.main.locator(".edge text")).to_have_text(['speed="express"'])
 
 
 @pytest.mark.parametrize("noun, route, outlook", [("policy", "policies", "billing: “bounded” wins"), ("operator policy", "operator-policies", "billing")])

@@ -92,8 +92,9 @@ export class Graph {
       to.note = noted(counted(end.messages, "message"), to.rate);
     }
     const match = verdicts.find(({ matched }) => matched);
-    const label =
-      (match?.routing_key || end.keys[0]) + (end.bindings > 1 ? ` +${end.bindings - 1}` : "");
+    // Headers stand in for an empty key. Their default mode would crowd out what tells them apart.
+    const key = match?.routing_key || end.keys[0].replace('x-match="all"', "").trim();
+    const label = key + (end.bindings > 1 ? ` +${end.bindings - 1}` : "");
     connect(from, to, {
       label,
       lit: !!match,
