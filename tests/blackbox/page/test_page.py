@@ -159,6 +159,7 @@ def test_messages_are_looked_at_returned_and_moved(api, vhost, tab):
     expect(tab.card("Messages").locator("pre")).to_have_text(MARKUP)
     expect(tab.card("Messages")).to_contain_text("9007199254740993")
     expect(tab.card("Messages")).to_contain_text(re.compile(r"\d m?s old"))
+    assert tab.card("Messages").locator("pre").bounding_box()["height"] < 40, "a payload of one line takes one line"
     tab.shoot("queue-messages")
     tab.press("Resume")
     assert not take(api, vhost, "work", "reject_requeue_false")["redelivered"], "a look leaves no mark"
