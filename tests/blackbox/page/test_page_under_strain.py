@@ -47,7 +47,13 @@ def test_a_node_dies_meanwhile_as_the_ring_foretold(cluster, api, new_tab):
     expect(tab.card("After the return of node3")).to_be_visible()
     foretold = api.get("ring", "what-if", "node3")["leaders"]
 
-    cluster.start(3)
+    cluster.kill(2)
+    tab.go("")
+    expect(tab.main).to_contain_text("12 shards without a leader")
+    expect(tab.card("Messages waiting").locator("strong")).to_have_text(["–", "–"])
+    tab.shoot("overview-no-majority")
+
+    cluster.start(2, 3)
     eventually(lambda: leaders() == foretold, 60, "the leaders have gone home")
     expect(orphan.page.locator("h1")).to_have_text("Log in to Warren")
 

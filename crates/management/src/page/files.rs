@@ -27,6 +27,7 @@ const FILES: &[(&str, &str)] = embedded![
     "lib/dom.js",
     "lib/format.js",
     "lib/session.js",
+    "lib/shards.js",
     "lib/view.js",
     "logo.svg",
     "parts/bindings.js",

@@ -4,6 +4,7 @@ import { h } from "../lib/dom.js";
 /** @import { History, Member, Overview, Ring } from "../api.js" */
 import { bytes, counted, number, rate } from "../lib/format.js";
 import { session } from "../lib/session.js";
+import { unled } from "../lib/shards.js";
 import { address } from "../lib/view.js";
 import { link, notice } from "./widgets.js";
 
@@ -55,12 +56,10 @@ function* ofCluster({ checks: [unhealthy, alarm, expiry], nodes, ring, overview 
       "You have permissions in no virtual host",
       "Queues and exchanges stay hidden from you until an administrator gives you some.",
     );
-  const up = nodes.filter(({ running }) => running).map(({ name }) => name);
-  const unled = ring?.placements.filter(({ leader }) => !leader || !up.includes(leader)).length;
-  if (unled)
+  if (unled(ring))
     yield notice(
       "bad",
-      `${counted(unled, "shard")} without a leader`,
+      `${counted(unled(ring), "shard")} without a leader`,
       "Their queues take and give nothing. If that lasts, start the nodes that are down: a shard needs a majority of its replicas.",
     );
   if (expiry)

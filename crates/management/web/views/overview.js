@@ -6,6 +6,7 @@ import { get, path, Refusal } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, counted, duration, number } from "../lib/format.js";
 import { has, scope, session } from "../lib/session.js";
+import { unled } from "../lib/shards.js";
 import { View } from "../lib/view.js";
 import { CHECKS, problems } from "../parts/problems.js";
 import { table, vhostColumn } from "../parts/table.js";
@@ -36,13 +37,13 @@ export class OverviewView extends View {
     const kinds = ["queue", "exchange", "connection", "channel", "consumer"];
     const counts = kinds.map((kind) => badge(counted(overview.object_totals[`${kind}s`], kind)));
     const about = `Cluster ${session.cluster_name} · Warren ${overview.product_version}`;
+    // Queues that nobody serves count as empty, and a sum without them would look like a loss.
+    const isPartial = !!data.checks[0] || unled(data.ring) > 0;
+    const sums = totals ?? { ...overview.queue_totals, message_stats: overview.message_stats };
     return [
       heading("Overview", about, totals ? badge(`Messages of ${scope.get()}`) : counts),
       h("div", "stack", problems(data)),
-      traffic(
-        totals ?? { ...overview.queue_totals, message_stats: overview.message_stats },
-        history,
-      ),
+      traffic(isPartial ? {} : sums, history),
       nodes.length > 0 &&
         h(
           "div",

@@ -5,6 +5,7 @@
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { counted, number } from "../lib/format.js";
+import { served } from "../lib/shards.js";
 import { View } from "../lib/view.js";
 import { ringPicture } from "../parts/ring-picture.js";
 import { table } from "../parts/table.js";
@@ -26,7 +27,7 @@ export class RingView extends View {
     const members = ring.members.toSorted((a, b) => a.name.localeCompare(b.name));
     const isUp = (/** @type {string | null} */ node) =>
       members.some(({ name, up }) => up && name === node);
-    const now = ring.placements.map((p) => ({ ...p, leader: isUp(p.leader) ? p.leader : null }));
+    const now = served(ring);
     const moves = whatIf ? movesOf(now, whatIf) : ring.moves;
     /** @type {Scene} */
     const scene = {
