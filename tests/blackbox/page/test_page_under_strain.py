@@ -22,6 +22,7 @@ def test_a_node_dies_meanwhile_as_the_ring_foretold(cluster, api, new_tab):
 
     eventually(lambda: not api.get("ring")["moves"], 60, "the ring has settled")
     tab, orphan = new_tab().log_in(), new_tab(3).log_in()
+    api.put("nodes", "node3", "watermarks", body={"memory": {"bytes": 0}})
     tab.press("Theme: auto")
     tab.press("Theme: light")
     expect(tab.page.locator("html")).to_have_css("color-scheme", "dark")
@@ -32,7 +33,8 @@ def test_a_node_dies_meanwhile_as_the_ring_foretold(cluster, api, new_tab):
     expect(tab.main.locator(".shard:not(.dim)")).to_have_count(before.count("node3"))
     tab.shoot("ring-what-if")
     tab.go("")
-    expect(tab.card("node3")).to_contain_text("running")
+    expect(tab.card("node1")).to_contain_text("running")
+    expect(tab.main).to_contain_text("node3 is low on memory: publishers are blocked")
 
     cluster.kill(3)
     expect(tab.main).to_contain_text("node3 is down")

@@ -375,15 +375,15 @@ fn a_declare_renews_a_queue_that_expires_or_makes_it_anew() {
     let mut peer = Peer::open();
     peer.host.queues_expire = true;
     let deleted = || Reply::Refused(warren_model::Refusal::deleted_meanwhile());
-    for no_wait in [true, false] {
+    for (no_wait, name, id) in [(true, "q2", 2), (false, "q1", 1)] {
         peer.method(
             1,
             QueueDeclare {
                 no_wait,
-                ..declare("q1")
+                ..declare(name)
             },
         );
-        assert_eq!(peer.host.asked[0].2, Request::Count(queue_ref(1)));
+        assert_eq!(peer.host.asked[0].2, Request::Count(queue_ref(id)));
         peer.answer(deleted());
         assert!(matches!(peer.host.asked[0].2, Request::Propose(_)));
         peer.answer_all();
