@@ -157,7 +157,9 @@ impl Listing {
         let mut chosen = Chosen::default();
         for row in rows {
             let name = row.get("name").and_then(Value::as_str);
-            let fits = self.fits(name.unwrap_or_default());
+            // People know a connection by the name that its client gave it.
+            let given = row.get("user_provided_name").and_then(Value::as_str);
+            let fits = self.fits(name.unwrap_or_default()) || given.is_some_and(|n| self.fits(n));
             chosen.add(row, fits);
         }
         self.sort(&mut chosen.items);

@@ -222,6 +222,9 @@ fn row(found: &Found, truncate: Option<usize>) -> Option<Value> {
         properties: Bytes::copy_from_slice(message.properties),
         body: message.body.to_vec(),
     };
+    // A text that is cut within a character would be shown as base64.
+    let text = std::str::from_utf8(message.body).ok();
+    let truncate = truncate.map(|bytes| text.map_or(bytes, |text| text.floor_char_boundary(bytes)));
     let mut row = described(got, false, truncate);
     let fields = row.as_object_mut()?;
     fields.remove("message_count");

@@ -4,6 +4,7 @@
 
 use crate::config::{File, line_of};
 use crate::tls::{ClientTls, ClientTlsError, read_certificates};
+use std::net::SocketAddr;
 use std::path::Path;
 use warren_transport::{Tls, TlsError};
 
@@ -22,6 +23,7 @@ pub(crate) fn files(file: &File, path: &Path) -> Result<(), Mistake> {
     let beside = crate::beside(Some(path));
     let found = links(file, &beside)
         .or_else(|| clients(file, &beside))
+        .or_else(|| listeners(file))
         .or_else(|| others(file, &beside));
     let Some((key, problem)) = found else {
         return Ok(());
@@ -78,7 +80,44 @@ fn clients(file: &File, beside: &Path) -> Found {
     Some((format!("client_tls.{key}"), error.to_string()))
 }
 
+/// Two listeners that want the same TCP port.
+fn listeners(file: &File) -> Found {
+    let all = [
+        ("amqp.listen", Some(file.amqp.listen)),
+        ("amqp.tls_listen", file.amqp.tls_listen),
+        ("http.listen", Some(file.http.listen)),
+        ("http.tls_listen", file.http.tls_listen),
+    ];
+    let mut earlier: Vec<(&str, SocketAddr)> = Vec::new();
+    for (key, address) in all {
+        let Some(address) = address.filter(|address| address.port() != 0) else {
+            continue;
+        };
+        let collides = |(_, other): &&(&str, SocketAddr)| {
+            let is_any = address.ip().is_unspecified() || other.ip().is_unspecified();
+            let meet =
+                other.ip() == address.ip() || (is_any && other.is_ipv4() == address.is_ipv4());
+            meet && other.port() == address.port()
+        };
+        if let Some((other, _)) = earlier.iter().find(collides) {
+            return Some((
+                key.into(),
+                format!("{other} has port {}, too", address.port()),
+            ));
+        }
+        earlier.push((key, address));
+    }
+    None
+}
+
 fn others(file: &File, beside: &Path) -> Found {
+    let data = &file.node.data_dir;
+    if data.exists() && !data.is_dir() {
+        return Some((
+            "node.data_dir".into(),
+            format!("{} is no folder", data.display()),
+        ));
+    }
     if let Some(ca) = &file.tracing.otlp_ca
         && let Err(problem) = read_certificates(&beside.join(ca))
     {

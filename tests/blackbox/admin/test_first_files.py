@@ -57,6 +57,9 @@ def test_nodes_that_cannot_be(run, tmp_path, nodes):
         ("certificates/a.", "../b/certificates/b.", "tls.certificate"),
         ("[node]", 'client_tls = { certificate = "certificates/a.pem", key = "missing" }\n[node]', "client_tls.key"),
         ("# otlp_ca = ", 'otlp_ca = "missing"\notlp_endpoint = "https://127.0.0.1:1" # ', "tracing.otlp_ca"),
+        ("0.0.0.0:15672", "127.0.0.1:5672", "http.listen"),
+        ('data_dir = "', 'data_dir = "a/warren.toml" # "', "node.data_dir"),
+        ("# frame_max = ", "frame_max = 1 # ", "limits.frame_max"),
         ('# file = "/var', 'file = "/missing', "audit.file"),
     ],
 )

@@ -47,6 +47,8 @@ def test_a_paused_queue_is_looked_into_and_its_messages_moved(cluster, channel, 
     assert (shown["paused"], shown["message_bytes"], shown["message_stats"]["get_empty"]) == (True, 11, 1) and shown["oldest_message_age_ms"] > 0
     assert ctl("message", "move", "q", "other", "--count", "1") == {"messages": 1, "more": False}
     assert ctl("message", "move", "q", "q")["messages"] == 2, "those that it adds itself are not moved again"
+    channel.basic_publish("", "other", "aü")
+    assert payloads(ctl("message", "peek", "other", "--truncate", "2")) == ["on", "a"], "no character is cut"
     cluster.run("queue", "resume", "q", "--vhost", "shelves")
     method, _, body = channel.basic_get("q")
     assert (body, method.redelivered, channel.basic_get("other")[2]) == (b"two", False, b"one")

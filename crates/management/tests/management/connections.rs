@@ -105,6 +105,10 @@ async fn a_connection_and_what_belongs_to_it_are_shown() {
     assert!(row["recv_oct"].as_u64().unwrap() > 100, "{row}");
     assert!(row["recv_oct_details"]["rate"].as_f64().unwrap() > 0.0);
     assert!(row["connected_at"].as_u64().unwrap() > 1_700_000_000_000);
+    let found = api
+        .get("connections?page=1&name=%5En%24&use_regex=true")
+        .await;
+    assert_eq!(found["items"][0]["name"], NAME, "by its client's name");
     let one = api.get(&format!("connections/{PATH}")).await;
     assert_eq!(one["name"], NAME);
     for path in [
