@@ -121,10 +121,9 @@ impl Repository {
         // cargo takes the one for the other. They are named because a setting for "*" reaches build
         // scripts and macros, too, so that most dependencies would be compiled anew.
         for package in packages_of(checkout)? {
-            let level = u8::from(package != "warren-management");
             cargo.args([
                 "--config",
-                &format!("profile.release.package.{package}.opt-level={level}"),
+                &format!("profile.release.package.{package}.opt-level=0"),
             ]);
         }
         cargo.arg("--target-dir").arg(self.target());
