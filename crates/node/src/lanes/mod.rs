@@ -126,6 +126,11 @@ impl Lane {
                 lane.admit(message);
             }
             wake = lane.end_turn().map(|after| begun + after.min(SLEEP_MAX));
+            if wake == Some(begun) {
+                // More is due at once. The sessions that this turn has woken may wait for this very
+                // thread, which tokio would leave to the lane for a hundred turns.
+                tokio::task::yield_now().await;
+            }
         }
     }
 
