@@ -33,6 +33,7 @@ mod members;
 mod names;
 mod parameters;
 mod pattern;
+mod pcre;
 mod policy;
 mod queue;
 mod queue_arguments;

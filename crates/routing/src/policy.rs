@@ -111,12 +111,14 @@ enum Object<'a> {
 }
 
 impl Known {
-    fn new(policy: Policy) -> Result<Self, Refusal> {
-        let pattern = Pattern::within(&policy.pattern, PATTERN_BYTES_MAX).map_err(|error| {
-            Refusal::precondition_failed(format!(
-                "the pattern of policy '{}' is no regular expression: {error}",
-                policy.name
-            ))
+    fn new(policy: Policy, level: Level) -> Result<Self, Refusal> {
+        let text = &policy.pattern;
+        let pattern = Pattern::at(level, text, PATTERN_BYTES_MAX).map_err(|error| {
+            let why = match Pattern::within(text, PATTERN_BYTES_MAX) {
+                Ok(_) => "takes a newer release on all nodes".to_owned(),
+                Err(_) => format!("is no regular expression: {error}"),
+            };
+            Refusal::precondition_failed(format!("the pattern of policy '{}' {why}", policy.name))
         })?;
         let lacks = |keys: &[&str]| {
             !keys
@@ -289,7 +291,7 @@ impl Table {
         applied: &mut Applied,
     ) -> Result<(), Refusal> {
         let vhost = self.vhost(&policy.vhost)?;
-        let known = Known::new(policy.clone())?;
+        let known = Known::new(policy.clone(), self.level())?;
         // Nodes of older releases refuse it, and all have to agree.
         if known.pattern.looks_around() && self.level() < Level::LOOKING_AROUND {
             return Err(Refusal::precondition_failed(format!(
@@ -354,7 +356,15 @@ impl Table {
     /// All policies of a table that is restored are there, or the level has changed which apply.
     pub(crate) fn policies_loaded(&mut self) {
         let vhosts: Vec<u32> = self.vhost_numbers.values().copied().collect();
+        let level = self.level();
         for vhost in vhosts {
+            let Policies { user, operator } = &mut self.vhosts[vhost].policies;
+            for known in user.values_mut().chain(operator.values_mut()) {
+                // A pattern was taken at this level or a lower one, so it is taken now.
+                if let Ok(pattern) = Pattern::at(level, &known.policy.pattern, PATTERN_BYTES_MAX) {
+                    known.pattern = pattern;
+                }
+            }
             self.policies_changed(vhost, None);
         }
     }
@@ -373,7 +383,9 @@ impl Table {
             .find_vhost(&policy.vhost)
             .ok_or("its virtual host is missing")?;
         let (name, operator) = (policy.name.clone(), policy.operator);
-        let known = Known::new(policy).map_err(|_| "its pattern is no regular expression")?;
+        // The level may not be loaded yet: `policies_loaded` reads the pattern by it.
+        let known = Known::new(policy, Level::NEWEST)
+            .map_err(|_| "its pattern is no regular expression")?;
         let by_name = self.vhosts[vhost].policies.of_kind(operator);
         if by_name.insert(name, known).is_some() {
             return Err("it is given twice");

@@ -497,3 +497,24 @@ fn overflow_and_delivery_limit_follow_the_queues_type() {
         );
     }
 }
+
+#[test]
+fn patterns_are_read_as_the_oldest_node_reads_them() {
+    let mut w = World::new();
+    w.done(Command::RaiseLevel { level: 3 });
+    w.exchange("grüße", "direct")
+        .exchange("lost", "fanout")
+        .queue("q");
+    w.bind("lost", "", "q");
+    let quoted = || alternate("quoted", r"^\Qa.b\E$", 0, "lost");
+    assert!(w.refused(quoted()).text.contains("a newer release"));
+    w.done(alternate("words", r"^\w+$", 0, "lost"));
+    for (level, routed) in [(3, 1), (Level::PCRE_PATTERNS.0, 0)] {
+        w.done(Command::RaiseLevel { level });
+        assert_eq!(w.route("grüße", "k").len(), routed);
+        w.table = restored(&w);
+        assert_eq!(w.route("grüße", "k").len(), routed, "after a restart");
+    }
+    w.done(quoted());
+    w.table = restored(&w);
+}

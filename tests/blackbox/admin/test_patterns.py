@@ -23,6 +23,12 @@ def test_in_policies(node):
     assert [node.get(f"queues/perl/{name}").json.get("policy") for name in NAMES] == ["p", None]
 
 
+@pytest.mark.parametrize("pattern", [r"^o[\w\-\.]{1,255}$", r"^(?!inner\.)[\w-.]+$", r"^\Qouter.\E[^[]+$"])
+def test_pcres_spellings(node, pattern):
+    assert node.put("policies/perl/p", {"pattern": pattern, "definition": {"max-length": 5}}) == 201
+    assert [node.get(f"queues/perl/{name}").json.get("policy") for name in NAMES] == ["p", None]
+
+
 def test_in_name_filters(node):
     found = node.get("queues/perl", query={"page": "1", "name": NOT_INNER, "use_regex": "true"}).json
     assert [queue["name"] for queue in found["items"]] == NAMES[:1]
