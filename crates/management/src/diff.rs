@@ -1,7 +1,7 @@
 //! Whether the nodes' routing tables are equal, and what they differ in if not. They never should differ; who suspects that they do finds out here.
 
 use crate::access::Access;
-use crate::status::hex;
+use crate::status::{hex, reachable};
 use crate::{PEERS_DEADLINE, Shared, arguments};
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -31,6 +31,8 @@ pub(crate) async fn diff(State(node): Shared, Extension(access): Extension<Acces
         let error = said.is_none().then(|| why_silent(&table, *id));
         json!({
             "node": name(&table, *id),
+            "http": table.node(*id).map(|known| reachable(&known.http, &known.address)),
+            "ring_epoch": said.as_ref().and_then(|said| said.ring_epoch),
             "applied_index": said.as_ref().map(|said| said.index),
             "digest": said.as_ref().map(|said| hex(&said.digest)),
             "error": error,

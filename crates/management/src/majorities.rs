@@ -12,9 +12,10 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use warren_model::command::Place;
 use warren_model::{NodeId, ShardId};
-use warren_node::Node;
+use warren_node::{InNeed, Node, NodeInfo, Observed};
 use warren_routing::{Pattern, QueueView};
 
 /// So many queues are named by a check that fails because of them.
@@ -25,29 +26,17 @@ pub(crate) async fn critical(
     State(node): Shared,
     Extension(access): Extension<Access>,
 ) -> Result<Response, Error> {
-    // The table says where replicas are to be, and only leaders know which have come there. Both at once: each may wait for a node that hangs.
+    // Both at once: each may wait for a node that hangs.
     let (observed, in_need) = tokio::join!(
         node.operators().processes(PEERS_DEADLINE),
         node.placement().shards_in_need_of(node.id())
     );
-    let status = node.metadata().status();
-    if status.members.len() <= 1 {
-        return Ok(ok());
-    }
-    let answers = |id| observed.has_answered(id);
-    let voters: Vec<_> = status.members.iter().filter(|m| m.voter).collect();
-    let up: Vec<_> = voters.iter().filter(|m| m.up && answers(m.node)).collect();
-    let others_up = up.iter().filter(|m| m.node != node.id()).count();
-    let votes = voters.iter().any(|m| m.node == node.id());
-    let is_needed = votes && others_up < voters.len() / 2 + 1;
-    let (at_risk, vhosts): (BTreeSet<ShardId>, _) = {
-        let table = node.metadata().table().read();
-        let placed = membership::without_majority(&table, node.id(), answers);
-        let is_here = |shard: &ShardId| table.placed_on(node.id()).any(|(s, _)| s == *shard);
-        let stuck = in_need.without_leader.into_iter().filter(is_here);
-        let at_risk = placed.chain(stuck).chain(in_need.needing);
-        (at_risk.collect(), access.vhosts(&table, None))
-    };
+    let Loss {
+        is_needed,
+        at_risk,
+        voters_up,
+    } = Loss::of(&node, node.id(), &observed, in_need);
+    let vhosts = access.vhosts(&node.metadata().table().read(), None);
     if !is_needed && at_risk.is_empty() {
         return Ok(ok());
     }
@@ -57,11 +46,59 @@ pub(crate) async fn critical(
         "Queues would lose their quorum if the target node is shut down, those that are there and new ones: too few other replicas of their shards are up"
     };
     let queues = queues_in(&node, &vhosts, &at_risk, |_| true).await;
-    let up: Vec<&str> = up.iter().map(|m| m.name.as_str()).collect();
     Ok(failed(
         reason,
-        json!({"queues": queues, "shards": at_risk.len(), "voters_up": up}),
+        json!({"queues": queues, "shards": at_risk.len(), "voters_up": voters_up}),
     ))
+}
+
+/// The nodes that would fail that check.
+pub(crate) async fn critical_nodes(node: &Arc<Node>) -> BTreeSet<NodeId> {
+    let members = node.metadata().status().members;
+    let ids = members.iter().filter(|m| m.up).map(|m| m.node);
+    let asked = ids.map(|id| async move { (id, node.placement().shards_in_need_of(id).await) });
+    let (observed, in_need) = tokio::join!(
+        node.operators().processes(PEERS_DEADLINE),
+        futures::future::join_all(asked)
+    );
+    let critical = in_need.into_iter().filter_map(|(id, in_need)| {
+        let loss = Loss::of(node, id, &observed, in_need);
+        (loss.is_needed || !loss.at_risk.is_empty()).then_some(id)
+    });
+    critical.collect()
+}
+
+/// The majorities that would go with a node.
+#[derive(Default)]
+struct Loss {
+    /// That of the metadata group would.
+    is_needed: bool,
+    at_risk: BTreeSet<ShardId>,
+    voters_up: Vec<String>,
+}
+
+impl Loss {
+    /// The table says where replicas are to be, and `in_need`, the leaders' word, which are there.
+    fn of(node: &Node, gone: NodeId, observed: &Observed<NodeInfo>, in_need: InNeed) -> Self {
+        let status = node.metadata().status();
+        if status.members.len() <= 1 {
+            return Self::default();
+        }
+        let answers = |id| observed.has_answered(id);
+        let voters: Vec<_> = status.members.iter().filter(|m| m.voter).collect();
+        let up: Vec<_> = voters.iter().filter(|m| m.up && answers(m.node)).collect();
+        let others_up = up.iter().filter(|m| m.node != gone).count();
+        let votes = voters.iter().any(|m| m.node == gone);
+        let table = node.metadata().table().read();
+        let placed = membership::without_majority(&table, gone, answers);
+        let is_there = |shard: &ShardId| table.placed_on(gone).any(|(s, _)| s == *shard);
+        let stuck = in_need.without_leader.into_iter().filter(is_there);
+        Self {
+            is_needed: votes && others_up < voters.len() / 2 + 1,
+            at_risk: placed.chain(stuck).chain(in_need.needing).collect(),
+            voters_up: up.iter().map(|m| m.name.clone()).collect(),
+        }
+    }
 }
 
 /// Whether the quorum queues have leaders that answer: those of a virtual host or of all, all of

@@ -4,7 +4,7 @@
 use crate::access::Access;
 use crate::error::Error;
 use crate::extract::Parameters;
-use crate::{PEERS_DEADLINE, Shared, arguments, membership, replicas};
+use crate::{PEERS_DEADLINE, Shared, arguments, majorities, membership, replicas};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -12,6 +12,7 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::net::SocketAddr;
 use warren_model::command::Destination;
 use warren_model::{NodeId, Refusal, ShardId};
 use warren_node::{Node, NodeInfo, Observed, Ownership, Standing};
@@ -152,8 +153,18 @@ fn moves(table: &Table, ownership: &Ownership, observed: &Observed<NodeInfo>) ->
 }
 
 /// The metadata group as this node sees it. A member is up if the table says so and it answers.
-pub(crate) async fn cluster(State(node): Shared) -> Result<Json<Value>, Error> {
-    let observed = node.operators().processes(PEERS_DEADLINE).await;
+pub(crate) async fn cluster(
+    State(node): Shared,
+    parameters: Parameters,
+) -> Result<Json<Value>, Error> {
+    let critical = async {
+        match parameters.is_true("health") {
+            true => Some(majorities::critical_nodes(&node).await),
+            false => None,
+        }
+    };
+    // Both at once: each may wait for a node that hangs.
+    let (observed, critical) = tokio::join!(node.operators().processes(PEERS_DEADLINE), critical);
     let status = node.metadata().status();
     let table = node.metadata().table().read();
     let members = status.members.iter().map(|member| {
@@ -162,8 +173,8 @@ pub(crate) async fn cluster(State(node): Shared) -> Result<Json<Value>, Error> {
             "name": member.name,
             "node": member.node.to_string(),
             "address": known.map(|known| &known.address),
-            "amqp": known.map(|known| &known.amqp),
-            "http": known.map(|known| &known.http),
+            "amqp": known.map(|known| reachable(&known.amqp, &known.address)),
+            "http": known.map(|known| reachable(&known.http, &known.address)),
             "up": member.up && observed.has_answered(member.node),
             "linked": member.linked,
             "voter": member.voter,
@@ -172,6 +183,12 @@ pub(crate) async fn cluster(State(node): Shared) -> Result<Json<Value>, Error> {
             "last_seen_ms": member.last_seen.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
         });
         let process = observed.of(member.node);
+        if let Some((process, critical)) = process.zip(critical.as_ref()) {
+            entry["health"] = health_of(process, critical.contains(&member.node));
+            if member.node == node.id() && !process.serves && process.storage_failure.is_none() {
+                entry["health"]["problem"] = json!(why_not(&node));
+            }
+        }
         let replicas = process.and_then(|process| process.shards_held);
         membership::add(&mut entry, &node, &table, member.node, replicas);
         entry
@@ -191,6 +208,28 @@ pub(crate) async fn cluster(State(node): Shared) -> Result<Json<Value>, Error> {
         "authorities": node.config().tls.authorities(),
         "members": members.collect::<Vec<_>>(),
     })))
+}
+
+/// A member's health by its own word, for those who can ask this node only.
+fn health_of(process: &NodeInfo, is_critical: bool) -> Value {
+    let alarms = [(process.alarm, "memory"), (process.low_on_disk, "disk")];
+    let alarms = alarms.iter().filter(|(low, _)| *low).map(|(_, of)| of);
+    json!({
+        "serves": process.serves && process.storage_failure.is_none(),
+        "problem": process.storage_failure,
+        "alarms": alarms.collect::<Vec<_>>(),
+        "linked": process.links.iter().map(|link| &link.peer).collect::<Vec<_>>(),
+        "quorum_critical": is_critical,
+    })
+}
+
+/// Where others reach a member's listener. One that listens at any address is at the host of the
+/// member's link: dialling 0.0.0.0 leads to the caller's own machine.
+pub(crate) fn reachable(listener: &str, link: &str) -> String {
+    match (listener.parse::<SocketAddr>(), link.rsplit_once(':')) {
+        (Ok(any), Some((host, _))) if any.ip().is_unspecified() => format!("{host}:{}", any.port()),
+        _ => listener.to_owned(),
+    }
 }
 
 /// Where a message would go, and why.

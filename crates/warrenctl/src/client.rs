@@ -5,7 +5,7 @@
 //! (`reason` or `error` in its JSON) is always part of the message.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +37,8 @@ pub struct Client {
     url: String,
     authorization: String,
     user: String,
+    /// Whether it is another node than the one that the command line names.
+    is_elsewhere: bool,
 }
 
 /// How long a node may take.
@@ -156,21 +158,37 @@ impl Client {
             url,
             authorization: authorization(&target.user, &target.password),
             user: target.user.clone(),
+            is_elsewhere: false,
         })
     }
 
-    /// The same user at another node of the cluster, by the HTTP address that its member entry carries. It is asked about itself, and waits for nobody.
-    pub fn at(&self, http: &str) -> Result<Self, Failure> {
+    /// The same user at a member of the cluster, of which this node has given the answer of
+    /// `/api/cluster`. Another node is asked about itself, and waits for nobody.
+    pub fn at(&self, cluster: &Value, member: &Value) -> Result<Self, Failure> {
+        if member["name"] == cluster["node"] {
+            return Ok(self.clone());
+        }
+        let name = member["name"].as_str().unwrap_or_default();
+        let (http, host) = http_and_host(member).ok_or_else(|| {
+            Failure::Unavailable(format!("the HTTP address of node '{name}' is not known"))
+        })?;
+        // Nodes on different machines have the same address only if it is one of loopback.
+        let others = cluster["members"].as_array().into_iter().flatten();
+        let mut others = others.filter_map(http_and_host);
+        if others.any(|other| other.0 == http && other.1 != host) {
+            return Err(Failure::Unavailable(format!(
+                "node '{name}' listens at {http} of its own machine only: run warrenctl on {host}, or change its http.listen"
+            )));
+        }
         let deadlines = Deadlines {
             grace: Duration::ZERO,
             ..self.deadlines
         };
         Ok(Self {
-            agent: self.agent.clone(),
             deadlines,
-            url: base_url(http)?,
-            authorization: self.authorization.clone(),
-            user: self.user.clone(),
+            url: base_url(&http)?,
+            is_elsewhere: true,
+            ..self.clone()
         })
     }
 
@@ -213,6 +231,8 @@ impl Client {
             url: self.url.clone(),
             authorization: authorization(user, password),
             user: user.to_owned(),
+            // No node has taken this password yet, so a refusal may well be about it.
+            is_elsewhere: false,
         }
     }
 
@@ -323,6 +343,12 @@ impl Client {
                 if reason.contains(RECOVERY) {
                     return Failure::NoPermission(refused);
                 }
+                // The password is right, since the first node has taken it.
+                if self.is_elsewhere && reason.ends_with("Login failed") {
+                    return Failure::NoPermission(format!(
+                        "{refused}; that node is asked directly, and `guest` and other limits.loopback_users may log in only from a node's own machine: run warrenctl there, or use another --user"
+                    ));
+                }
                 if reason.ends_with("Login failed") {
                     let hint = LOGIN_HINT;
                     return Failure::Login { refused, hint };
@@ -394,6 +420,18 @@ impl Client {
             "cannot reach {node}: {error}; is the node running? Another one can be asked with --url or WARREN_URL"
         ))
     }
+}
+
+/// A member's HTTP address and the host of its link. An older release tells the address that is
+/// listened at, and dialling 0.0.0.0 leads to this machine.
+fn http_and_host(member: &Value) -> Option<(String, &str)> {
+    let (host, _) = member["address"].as_str()?.rsplit_once(':')?;
+    let http = member["http"].as_str()?;
+    let http = match http.parse::<SocketAddr>() {
+        Ok(any) if any.ip().is_unspecified() => format!("{host}:{}", any.port()),
+        Ok(_) | Err(_) => http.to_owned(),
+    };
+    Some((http, host))
 }
 
 /// `address` as scheme, host and port: a bare `host:port` is taken for HTTP.

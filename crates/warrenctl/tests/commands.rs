@@ -236,35 +236,28 @@ fn base64_of(text: &str) -> String {
 }
 
 #[test]
-fn digest_asks_every_member_and_fails_when_one_cannot_be_asked() {
-    let server = Server::start([
-        ("/api/cluster", 200, CLUSTER),
-        (
-            "/api/routing/digest",
-            200,
-            r#"{"node":"n","applied_index":17,"digest":"abc","ring_epoch":2}"#,
-        ),
-    ]);
-    let output = server.run(&["routing", "digest", "--output", "json"]);
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
-    assert!(
-        text(&output.stdout).starts_with("{\n  \"equal\": true,"),
-        "{}",
-        text(&output.stdout)
-    );
-    assert_eq!(server.asked().matches("GET /api/routing/digest").count(), 2);
+fn digest_has_all_digests_from_the_asked_node() {
+    const EQUAL: &str = r#"{"nodes":[{"node":"a","applied_index":17,"digest":"abc"},{"node":"b","applied_index":17,"digest":"abc"}]}"#;
+    const SILENT: &str = r#"{"nodes":[{"node":"a","applied_index":17,"digest":"abc"},{"node":"b","error":"it is down"}]}"#;
+    for (answer, code, shown) in [(EQUAL, 0, "\"equal\": true"), (SILENT, 69, "it is down")] {
+        let server = Server::start([
+            ("/api/routing/digest", 200, "{}"),
+            ("/api/routing/diff", 200, answer),
+        ]);
+        let output = server.run(&["routing", "digest", "--output", "json"]);
+        assert_eq!(output.status.code(), Some(code), "{}", text(&output.stderr));
+        assert!(text(&output.stdout).contains(shown), "{output:?}");
+    }
+}
 
-    let broken = Server::start([
-        ("/api/cluster", 200, CLUSTER),
-        ("/api/routing/digest", 503, r#"{"reason":"catching up"}"#),
-    ]);
-    let output = broken.run(&["routing", "digest", "--wait", "0"]);
-    assert_eq!(output.status.code(), Some(69));
-    assert!(
-        text(&output.stdout).contains("catching up"),
-        "{}",
-        text(&output.stdout)
-    );
+#[test]
+fn a_node_is_not_taken_for_another_one_at_the_same_address() {
+    const APART: &str = r#"{"node":"a","members":[
+        {"name":"a","address":"127.0.0.1:1","http":"{address}"},{"name":"b","address":"127.0.0.2:1","http":"{address}"}]}"#;
+    let server = Server::start([("/api/cluster", 200, APART), ("/api/health", 200, "{}")]);
+    assert_eq!(server.run(&["ping", "-n", "a"]).status.code(), Some(0));
+    let other = server.run(&["ping", "-n", "b"]);
+    assert!(text(&other.stderr).contains("run warrenctl on 127.0.0.2"));
 }
 
 #[test]
@@ -356,35 +349,6 @@ fn a_node_that_hangs_costs_its_deadline_and_no_more() {
         assert_eq!(warrenctl(&all).status.code(), Some(69));
         assert!(begun.elapsed() < Duration::from_secs(2), "{arguments:?}");
     }
-}
-
-#[test]
-fn digest_asks_all_members_at_once_and_not_again_when_one_hangs() {
-    let (_held, address) = hanging();
-    let cluster = CLUSTER.replacen(
-        "\"http\":\"{address}\"",
-        &format!("\"http\":\"{address}\""),
-        1,
-    );
-    let cluster = cluster.replace(
-        "]}",
-        &format!(",{{\"name\":\"node3\",\"node\":3,\"http\":\"{address}\",\"up\":true}}]}}"),
-    );
-    let digest = r#"{"node":"n","applied_index":17,"digest":"abc","ring_epoch":2}"#;
-    let server = Server::start(vec![
-        ("/api/cluster", 200, &*cluster.leak()),
-        ("/api/routing/digest", 200, digest),
-    ]);
-    let begun = Instant::now();
-    let output = server.run(&["routing", "digest", "--deadline", "1"]);
-    let took = begun.elapsed();
-    assert_eq!(output.status.code(), Some(69));
-    assert!(took < Duration::from_millis(1900), "{took:?}");
-    assert!(
-        text(&output.stderr).contains("node1, node3"),
-        "{}",
-        text(&output.stderr)
-    );
 }
 
 #[test]

@@ -77,6 +77,10 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
         ("put" | "delete", "/api/users/{user}") | ("post", "/api/users/bulk-delete") => {
             vec![flag("force", LOCKS_OUT)]
         }
+        ("get", "/api/cluster") => vec![flag(
+            "health",
+            "With the health of each member that answers",
+        )],
         ("get", "/api/log") => {
             let whole = |name, what| of(name, json!({"type": "integer", "minimum": 0}), what);
             vec![

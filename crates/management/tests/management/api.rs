@@ -529,6 +529,6 @@ async fn tables_are_compared() {
     );
     assert_eq!(
         diff["nodes"],
-        json!([{"node": "node1", "applied_index": digest["applied_index"], "digest": digest["digest"], "error": null}])
+        json!([{"node": "node1", "http": api.get("cluster").await["members"][0]["http"], "ring_epoch": digest["ring_epoch"], "applied_index": digest["applied_index"], "digest": digest["digest"], "error": null}])
     );
 }

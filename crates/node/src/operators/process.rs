@@ -47,6 +47,8 @@ pub struct NodeInfo {
     pub listeners: Vec<(String, String)>,
     /// Whether it may route, so that it serves clients.
     pub serves: bool,
+    /// How its storage has failed, if it has.
+    pub storage_failure: Option<String>,
     /// Shards of which it holds a replica now; none until it knows what it has from before its start.
     pub shards_held: Option<u64>,
     /// Shards that it leads now.
@@ -161,6 +163,7 @@ impl Operators<'_> {
             stats: self.node.counters().message_stats(),
             listeners: self.node.config().listeners.clone(),
             serves: self.node.metadata().may_route() && !self.node.is_stopping(),
+            storage_failure: self.node.storage_failure().map(|error| error.to_string()),
             shards_held: unopened.map(|more| (self.node.shards().shards().len() + more) as u64),
             shards_led: self.node.leaders().of(self.node.id()).len() as u64,
             replica_moves: self.node.placement().replica_moves(),

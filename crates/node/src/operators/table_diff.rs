@@ -37,6 +37,8 @@ pub struct TableDigest {
     pub index: u64,
     /// Sum over the hashes of all records.
     pub digest: Vec<u8>,
+    /// The ring's epoch. An older release does not say.
+    pub ring_epoch: Option<u64>,
 }
 
 /// Something that some nodes' tables have, exactly so, and others do not.
@@ -269,6 +271,7 @@ fn are_equal(digests: &Answers<TableDigest>) -> bool {
 
 pub(crate) fn digest(table: &Table) -> TableDigest {
     TableDigest {
+        ring_epoch: Some(table.epoch()),
         index: table.index(),
         digest: table.digest().to_vec(),
     }

@@ -331,12 +331,8 @@ pub fn client_of(context: &Context, name: &str) -> Result<Client, Failure> {
     };
     let members = members(&answer)?;
     let names = || members.iter().filter_map(|member| member["name"].as_str());
-    match members
-        .iter()
-        .find(is_it)
-        .and_then(|member| member.get("http")?.as_str())
-    {
-        Some(http) => context.client.at(http),
+    match members.iter().find(is_it) {
+        Some(member) => context.client.at(&answer, member),
         None => Err(Failure::Data(format!(
             "no node '{name}' in the cluster, which has {}",
             names().collect::<Vec<_>>().join(", ")

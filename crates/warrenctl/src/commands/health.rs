@@ -1,7 +1,8 @@
 //! `warrenctl cluster health`: whether the cluster is well, node by node, with one verdict and the reasons for it.
 //!
-//! The node that is asked knows its members; each member is asked about itself, all at once, so
-//! that one that hangs costs its deadline once. A cluster is made unwell by: queues that are not
+//! The node that is asked has each member's word over its links, since the user may not be let in
+//! elsewhere. If it is of an older release, the members are asked directly, all at once, so that
+//! one that hangs costs its deadline once. A cluster is made unwell by: queues that are not
 //! available, a node that is down, does not serve or has an alarm, links that are missing between
 //! nodes that are up, no leader. A cluster that cannot lose another node is unwell if it has lost
 //! one already, and only warned of if it never had enough.
@@ -38,7 +39,7 @@ pub fn run(context: &Context) -> Result<(), Failure> {
     let (answer, ring, parked) = std::thread::scope(|scope| {
         let parked = scope.spawn(|| parked(&context.client));
         let ring = scope.spawn(|| context.client.get("/api/ring", &[]));
-        let answer = context.client.get("/api/cluster", &[]);
+        let answer = context.client.get("/api/cluster", &[("health", "true")]);
         let ring = ring.join().unwrap_or_else(|panic| resume_unwind(panic));
         (
             answer,
@@ -50,7 +51,9 @@ pub fn run(context: &Context) -> Result<(), Failure> {
     let members = cluster::members(&answer)?;
     // The first node may have waited for one that hangs, and another wait for it would be too long.
     let spent = begun.elapsed();
-    let mut nodes = cluster::of_each(members, |member| of_node(&context.client, member, spent));
+    let mut nodes = cluster::of_each(members, |member| {
+        of_node(&context.client, &answer, member, spent)
+    });
     // The API has them by identity, which is drawn at random.
     nodes.sort_by_key(|node| output::cell(&node["name"]));
     let mut shards = Shards::of(&ring);
@@ -105,7 +108,7 @@ fn parked(client: &Client) -> Vec<String> {
 }
 
 /// One node, by its own word, or with the problem that kept it from answering.
-fn of_node(client: &Client, member: &Value, spent: Duration) -> Value {
+fn of_node(client: &Client, cluster: &Value, member: &Value, spent: Duration) -> Value {
     let up = member["up"] == true;
     let mut node = json!({
         "name": member["name"], "up": up, "voter": member["voter"], "draining": member["draining"],
@@ -115,12 +118,18 @@ fn of_node(client: &Client, member: &Value, spent: Duration) -> Value {
         node["problem"] = json!("it is down");
         return node;
     }
-    let Some(http) = member["http"].as_str() else {
-        node["problem"] = json!("its HTTP address is not known");
+    if let Some(health) = member.get("health") {
+        for field in ["serves", "problem", "alarms", "quorum_critical"] {
+            node[field] = health[field].clone();
+        }
+        let linked = health["linked"].as_array();
+        put_links(&mut node, cluster, |other| {
+            linked.is_some_and(|names| names.contains(&other["name"]))
+        });
         return node;
-    };
+    }
     match client
-        .at(http)
+        .at(cluster, member)
         .and_then(|client| by_its_word(&client.having_spent(spent), &mut node))
     {
         Ok(()) => {}
@@ -142,14 +151,17 @@ fn by_its_word(client: &Client, node: &mut Value) -> Result<(), Failure> {
     let critical = status(client, "/api/health/checks/node-is-quorum-critical")?;
     node["quorum_critical"] = json!(critical["status"] != "ok");
     let seen = client.get("/api/cluster", &[])?;
-    let others = cluster::members(&seen)?
-        .iter()
-        .filter(|other| other["name"] != node["name"] && other["up"] == true);
-    let (linked, missing): (Vec<&Value>, Vec<&Value>) =
-        others.partition(|other| other["linked"] == true);
+    put_links(node, &seen, |other| other["linked"] == true);
+    Ok(())
+}
+
+/// Notes a node's links to the other members that are up.
+fn put_links(node: &mut Value, cluster: &Value, is_linked: impl Fn(&Value) -> bool) {
+    let members = cluster["members"].as_array().into_iter().flatten();
+    let others = members.filter(|other| other["name"] != node["name"] && other["up"] == true);
+    let (linked, missing): (Vec<&Value>, Vec<&Value>) = others.partition(|other| is_linked(other));
     node["links"] = json!(format!("{}/{}", linked.len(), linked.len() + missing.len()));
     node["links_missing"] = missing.iter().map(|other| other["name"].clone()).collect();
-    Ok(())
 }
 
 /// A check's answer, whether it passed or failed.

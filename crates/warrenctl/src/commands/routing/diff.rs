@@ -34,11 +34,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     context.client.get(digest::PATH, &[])?;
     let until = Instant::now() + Duration::from_secs(options.wait);
     let (shown, verdict) = loop {
-        let answer = context.client.send_with(&Request {
-            deadline: Some(DEADLINE),
-            ..Request::of(Method::Get, PATH)
-        })?;
-        let answer = narrowed(answer, &options.nodes)?;
+        let answer = narrowed(ask(context)?, &options.nodes)?;
         let verdict = verdict(&answer)?;
         if verdict != Verdict::Apart || Instant::now() >= until {
             break (answer, verdict);
@@ -51,6 +47,14 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         context.done("there are more differences than are shown");
     }
     conclude(verdict, options.wait)
+}
+
+/// The comparison that the asked node makes of all tables.
+pub(super) fn ask(context: &Context) -> Result<Value, Failure> {
+    context.client.send_with(&Request {
+        deadline: Some(DEADLINE),
+        ..Request::of(Method::Get, PATH)
+    })
 }
 
 fn table(nodes: &[Value], differences: &[Value]) -> String {
@@ -76,7 +80,7 @@ fn table(nodes: &[Value], differences: &[Value]) -> String {
     format!("{nodes}\n{}", Table::of(&columns, &differences))
 }
 
-fn rows<'a>(answer: &'a Value, key: &str) -> Result<&'a [Value], Failure> {
+pub(super) fn rows<'a>(answer: &'a Value, key: &str) -> Result<&'a [Value], Failure> {
     listing::rows(answer.get(key).unwrap_or(&Value::Null), PATH)
 }
 

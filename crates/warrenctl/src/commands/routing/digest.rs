@@ -2,15 +2,13 @@
 //!
 //! Digests say something only at equal applied index: under load the answers seldom meet at once, so the question is repeated until all indices are
 //! equal or time is up. Two nodes that differ at the same index are reported at once, whatever the others say, and so is a node that cannot be asked:
-//! all are asked at the same time, so that one that hangs costs its deadline once.
+//! the node that is asked has the others' digests over its links, as for `routing diff`.
 
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::super::cluster;
-use super::{Context, PAUSE};
-use crate::client::Client;
+use super::{Context, PAUSE, diff};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -40,16 +38,12 @@ pub enum Verdict {
 
 /// Runs the verb.
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
-    let begun = Instant::now();
-    let answer = context.client.get("/api/cluster", &[])?;
-    let mut members = cluster::members(&answer)?.to_vec();
-    output::sort(&mut members, "name");
-    // The first node may have waited for one that hangs, and another wait for it would be too long.
-    let mut spent = begun.elapsed();
+    // A node that hangs is found out by a question that takes it no time.
+    context.client.get(PATH, &[])?;
     let deadline = Instant::now() + Duration::from_secs(options.wait);
     let (rows, verdict) = loop {
-        let rows = cluster::of_each(&members, |member| ask(&context.client, member, spent));
-        spent = Duration::ZERO;
+        let mut rows = diff::rows(&diff::ask(context)?, "nodes")?.to_vec();
+        output::sort(&mut rows, "node");
         let verdict = judge(&rows);
         if verdict != Verdict::Apart || Instant::now() >= deadline {
             break (rows, verdict);
@@ -72,30 +66,6 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         .to_string()
     })?;
     conclude(verdict, options.wait)
-}
-
-/// One node's row: its answer, or the error that came instead.
-fn ask(client: &Client, member: &Value, spent: Duration) -> Value {
-    let field = |name: &str| member.get(name).cloned().unwrap_or(Value::Null);
-    let http = field("http");
-    let answer = match http.as_str() {
-        Some(address) => client
-            .at(address)
-            .and_then(|client| client.having_spent(spent).get(PATH, &[])),
-        None => Err(Failure::Unavailable(
-            "its HTTP address is not known: it has not joined since the cluster was created"
-                .to_owned(),
-        )),
-    };
-    match answer {
-        Ok(answer) => {
-            let of = |name: &str| answer.get(name).cloned().unwrap_or(Value::Null);
-            json!({"node": field("name"), "http": http, "applied_index": of("applied_index"), "ring_epoch": of("ring_epoch"), "digest": of("digest"), "error": null})
-        }
-        Err(failure) => {
-            json!({"node": field("name"), "http": http, "applied_index": null, "ring_epoch": null, "digest": null, "error": failure.to_string()})
-        }
-    }
 }
 
 /// Judges the nodes' rows: each has `node`, `applied_index` and `digest`.
