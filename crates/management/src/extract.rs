@@ -78,11 +78,14 @@ impl<S: Send + Sync> FromRequest<S> for Body {
     type Rejection = Error;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Error> {
-        let bytes = Bytes::from_request(request, state)
-            .await
-            .map_err(|rejection| unread(rejection.status(), rejection.body_text()))?;
-        Self::parse(&bytes)
+        let given = Self::parse(&bytes(request, state).await?)?;
+        Ok(given.unwrap_or_else(|| Self(Map::new())))
     }
+}
+
+async fn bytes<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Error> {
+    let read = Bytes::from_request(request, state).await;
+    read.map_err(|rejection| unread(rejection.status(), rejection.body_text()))
 }
 
 /// Why a body could not be read.
@@ -110,7 +113,7 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
         let kind = request.headers().get(header::CONTENT_TYPE);
         let is_form = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"multipart/form-data"));
         if !is_form {
-            return Body::from_request(request, state).await.map(Self);
+            return Self::parse(&bytes(request, state).await?);
         }
         let mut form = Multipart::from_request(request, state)
             .await
@@ -119,7 +122,7 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
         while let Some(field) = form.next_field().await.map_err(bad)? {
             if field.name() == Some(FILE) {
                 let bytes = field.bytes().await.map_err(bad)?;
-                return Body::parse(&bytes).map(Self);
+                return Self::parse(&bytes);
             }
         }
         Err(Error::bad_request(format!(
@@ -128,20 +131,28 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
     }
 }
 
+impl Upload {
+    /// An empty file is what a failed export leaves behind, so it is refused.
+    fn parse(bytes: &[u8]) -> Result<Self, Error> {
+        let given = Body::parse(bytes)?.map(Self);
+        given.ok_or_else(|| Error::bad_request("not_json: the file or body is empty"))
+    }
+}
+
 impl Body {
     /// Reads a JSON object as people save it: with a byte-order mark, too, or in UTF-16, as
-    /// PowerShell writes what it is given.
-    fn parse(bytes: &[u8]) -> Result<Self, Error> {
+    /// PowerShell writes what it is given. None if nothing is given.
+    fn parse(bytes: &[u8]) -> Result<Option<Self>, Error> {
         let (text, _, is_malformed) = UTF_8.decode(bytes);
         if is_malformed {
             return Err(Error::bad_request("not_json: it is not valid UTF-8"));
         }
         if text.trim_ascii().is_empty() {
-            return Ok(Self(Map::new()));
+            return Ok(None);
         }
         match serde_json::from_str(&text) {
-            Ok(Value::Object(fields)) => Ok(Self(fields)),
-            Ok(Value::Null) => Ok(Self(Map::new())),
+            Ok(Value::Object(fields)) => Ok(Some(Self(fields))),
+            Ok(Value::Null) => Ok(None),
             Ok(Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_)) => {
                 Err(Error::bad_request("the body must be a JSON object"))
             }

@@ -224,3 +224,13 @@ def test_the_command_line_tells_what_it_would_do_and_what_has_no_effect(cluster,
     file.write_text(json.dumps({"queues": queues[:1]}))
     refused = cluster.run("definitions", "import", str(file), "--yes", check=False)
     assert refused.returncode == 65 and "nothing is imported, since queue 'q' in vhost 'none'" in refused.stderr, "found when it was carried out"
+
+
+def test_what_is_no_definitions_is_refused(cluster):
+    form = {"Content-Type": "multipart/form-data; boundary=b"}
+    empty = b'--b\r\nContent-Disposition: form-data; name="file"\r\n\r\n\r\n--b--\r\n'
+    for path in ("definitions", "definitions/%2F"):
+        for body, headers in (({"error": "not_authorised"}, {}), (b"", {}), (b"null", {}), (empty, form)):
+            assert cluster[1].ask("POST", path, body, headers=headers).status == 400, body
+        for body in ({}, {"queues": []}):
+            assert cluster[1].ask("POST", path, body).status == 204, body

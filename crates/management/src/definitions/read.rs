@@ -33,6 +33,8 @@ const CLUSTER_WIDE: [&str; 5] = [
     "permissions",
     "global_parameters",
 ];
+/// The other lists.
+const OF_VHOSTS: [&str; 5] = ["exchanges", "queues", "bindings", "policies", "parameters"];
 /// Lists of which RabbitMQ's exports of one virtual host say in each row which one it was.
 const SAYS_ITS_VHOST: [&str; 2] = ["policies", "parameters"];
 /// Global parameters with which RabbitMQ notes what a cluster is, and no other one. Its name is another matter: that is given, and moves with the definitions.
@@ -71,6 +73,7 @@ pub(super) fn definitions(
         left_out: BTreeMap::new(),
         refusals: Refusals::default(),
     };
+    reader.check_has_lists();
     pairs::restore_objects(&mut reader.lists);
     for name in ignored {
         reader.lists.remove(*name);
@@ -200,6 +203,20 @@ impl Definitions {
 }
 
 impl Reader<'_> {
+    /// Refuses a file that is something else, such as a saved error. `{}` is taken, as RabbitMQ
+    /// takes it: templates begin so.
+    fn check_has_lists(&mut self) {
+        let mut known = CLUSTER_WIDE.iter().chain(&OF_VHOSTS);
+        if !self.lists.is_empty() && !known.any(|list| self.lists.contains_key(*list)) {
+            let found: Vec<&str> = self.lists.keys().take(5).map(String::as_str).collect();
+            let reason = format!(
+                "these are no definitions: there is no list such as queues or users, but {}",
+                found.join(", ")
+            );
+            self.refusals.add(reason, None);
+        }
+    }
+
     /// Adds what each item of a list defines.
     fn add(
         &mut self,
