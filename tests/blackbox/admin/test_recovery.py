@@ -48,3 +48,20 @@ def test_a_byte_order_mark_is_no_part_of_a_password(cluster):
         assert cluster[1].get("whoami", user="marked", password="second").status == 200
     finally:
         cluster[1].delete("users/marked")
+
+
+def test_an_empty_password_locks_nobody_out(cluster):
+    cluster.run("add_user", "blank", "kept")
+    try:
+        for command in (
+            ("change_password", "blank"),
+            ("change_password", "blank", ""),
+            ("user", "change-password", "blank", "--password-stdin"),
+            ("user", "declare", "blank", "--password-stdin"),
+            ("user", "declare", "blank", "--new-password", ""),
+        ):
+            refused = cluster.run(*command, text="\nsecond line\n", check=False)
+            assert refused.returncode == 66 and "clear_password" in refused.stderr, refused
+        cluster.run("authenticate_user", "blank", "kept")
+    finally:
+        cluster.run("delete_user", "blank")

@@ -73,8 +73,21 @@ pub fn run(verb: &Verb) -> Result<(), Failure> {
     output::write(&format!("{hash}\n"))
 }
 
+/// Refuses an empty password, which is what an unset variable or a blank line gives.
+pub fn not_empty(password: &str) -> Result<&str, Failure> {
+    if password.is_empty() {
+        let why = "the password is empty, and nobody can log in with that; `warrenctl clear_password USER` takes a password away";
+        return Err(Failure::Input(why.to_owned()));
+    }
+    Ok(password)
+}
+
 /// A password: asked for at a terminal, where nobody sees it being written, and else the first line of standard input.
 pub fn read() -> Result<String, Failure> {
+    not_empty(&typed_or_piped()?).map(str::to_owned)
+}
+
+fn typed_or_piped() -> Result<String, Failure> {
     let cannot = |error| {
         Failure::Input(format!(
             "the password cannot be read from standard input: {error}"

@@ -185,7 +185,7 @@ fn put_password(body: &mut Value, password: &Password) -> Result<bool, Failure> 
     } else if password.password_stdin {
         body["password"] = json!(password::read()?);
     } else if let Some(password) = &password.new_password {
-        body["password"] = json!(password);
+        body["password"] = json!(password::not_empty(password)?);
     } else {
         return Ok(false);
     }
@@ -223,7 +223,8 @@ pub fn change_password(
     password: &str,
     force: Force,
 ) -> Result<(), Failure> {
-    change(context, name, json!({"password": password}), force)
+    let body = json!({"password": password::not_empty(password)?});
+    change(context, name, body, force)
 }
 
 /// Takes a user's password away, without asking.
