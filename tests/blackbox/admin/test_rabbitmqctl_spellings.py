@@ -183,3 +183,13 @@ def test_a_dead_node_is_forgotten(new_cluster, eventually):
         eventually(lambda: {m["name"] for m in own[1].get("cluster").json["members"]} == {"node1", "node2"}, "it has left")
     finally:
         own.stop()
+
+
+def test_definitions_go_through_pipes_and_into_private_files(cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert "users" in json.loads(cluster.run("export_definitions", "-").stdout)
+    assert "standard input" in cluster.run("import_definitions", "-", text='{"queues": []}').stderr
+    (tmp_path / "old").touch(0o644)
+    for file in (tmp_path / "old", tmp_path / "new"):
+        cluster.run("export_definitions", str(file))
+        assert file.stat().st_mode & 0o777 == 0o600

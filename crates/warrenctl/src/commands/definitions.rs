@@ -1,6 +1,9 @@
 //! `warrenctl definitions`: all that is declared, as RabbitMQ exports and imports it.
 
-use std::path::PathBuf;
+use std::fs::{File, Permissions};
+use std::io::Write as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -78,11 +81,11 @@ impl Options {
             None => ALL.to_owned(),
         }
     }
+}
 
-    /// The file that is named, if one is.
-    fn file(&self) -> Option<&PathBuf> {
-        self.file.as_ref().filter(|file| file.as_os_str() != "-")
-    }
+/// The file that is named, unless it stands for standard input or output.
+fn named(file: Option<&PathBuf>) -> Option<&PathBuf> {
+    file.filter(|file| file.as_os_str() != "-")
 }
 
 /// Runs one verb.
@@ -91,7 +94,12 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Export(Export {
             options,
             for_rabbitmq,
-        }) => export(context, options.file(), &options.path(), *for_rabbitmq),
+        }) => export(
+            context,
+            options.file.as_ref(),
+            &options.path(),
+            *for_rabbitmq,
+        ),
         Verb::Import(import) => {
             let Import {
                 options,
@@ -100,7 +108,14 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 force,
             } = import;
             let (path, ignore) = (options.path(), ignore.as_deref());
-            self::import(context, options.file(), &path, *dry_run, ignore, *force)
+            self::import(
+                context,
+                options.file.as_ref(),
+                &path,
+                *dry_run,
+                ignore,
+                *force,
+            )
         }
     }
 }
@@ -122,13 +137,28 @@ pub fn export(
         leave_out_own_hashes(context, &mut answer);
     }
     let text = format!("{answer:#}\n");
-    let Some(file) = file else {
+    let Some(file) = named(file) else {
         return output::write(&text);
     };
-    std::fs::write(file, text)
+    write_privately(context, file, &text)
         .map_err(|error| Failure::Output(format!("{}: {error}", file.display())))?;
     context.done(&format!("definitions are written to {}", file.display()));
     Ok(())
+}
+
+/// Writes a file for its owner alone: definitions have hashes, and shovels' passwords.
+fn write_privately(context: &Context, path: &Path, text: &str) -> std::io::Result<()> {
+    const PRIVATE: u32 = 0o600;
+    let mut options = File::options();
+    let options = options.write(true).create(true).truncate(true);
+    let mut file = options.mode(PRIVATE).open(path)?;
+    // A file that was there before has kept its mode, and may be somebody else's.
+    if file.metadata()?.is_file()
+        && let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE))
+    {
+        context.done(&format!("others may read {}: {error}", path.display()));
+    }
+    file.write_all(text.as_bytes())
 }
 
 /// RabbitMQ refuses a file that has an Argon2id hash.
@@ -158,7 +188,7 @@ pub fn import(
     ignore: Option<&str>,
     force: Force,
 ) -> Result<(), Failure> {
-    let (name, read) = match file {
+    let (name, read) = match named(file) {
         Some(file) => (file.display().to_string(), text::of_file(file)),
         None => ("standard input".to_owned(), text::of_standard_input()),
     };

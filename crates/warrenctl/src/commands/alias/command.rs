@@ -528,14 +528,14 @@ pub struct Close {
 /// A file.
 #[derive(Debug, Args)]
 pub struct File {
-    /// The file.
+    /// The file; - is standard output.
     pub(super) file: std::path::PathBuf,
 }
 
 /// A file with definitions.
 #[derive(Debug, Args)]
 pub struct Import {
-    /// The file.
+    /// The file; - is standard input.
     pub(super) file: std::path::PathBuf,
     #[command(flatten)]
     pub(super) force: Force,
