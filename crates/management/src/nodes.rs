@@ -16,7 +16,7 @@ use warren_node::{Node, NodeInfo, Observed};
 use warren_routing::{NodeRecord, Table};
 
 /// The exchange types that can be declared.
-const EXCHANGE_TYPES: [&str; 6] = [
+pub(crate) const EXCHANGE_TYPES: [&str; 6] = [
     "direct",
     "fanout",
     "headers",

@@ -21,7 +21,7 @@ use warren_routing::{Table, queue_types};
 /// The type of queues where no other is the default.
 const USUAL_TYPE: &str = "classic";
 /// The name in RabbitMQ's older releases for a default queue type that is not set.
-const UNSET: &str = "undefined";
+pub(crate) const UNSET: &str = "undefined";
 
 /// Whether a virtual host is protected from deletion is kept as a parameter of this component,
 /// which nodes of older releases can keep, too.

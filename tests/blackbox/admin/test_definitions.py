@@ -234,3 +234,32 @@ def test_what_is_no_definitions_is_refused(cluster):
             assert cluster[1].ask("POST", path, body, headers=headers).status == 400, body
         for body in ({}, {"queues": []}):
             assert cluster[1].ask("POST", path, body).status == 204, body
+
+
+def test_what_warren_lacks_is_passed_over_and_named(cluster):
+    node, there = cluster[1], {"vhost": "lacks"}
+    types = {"mqtt": "rabbit_mqtt_qos0_queue", "unset": "undefined", "quorum": "quorum"}
+    queues = [{"name": name, "arguments": {"x-queue-type": kind}, **there} for name, kind in types.items()]
+    binding = {"destination_type": "queue", "routing_key": "", **there}
+    file = {
+        "vhosts": [{"name": "lacks", "metadata": {"default_queue_type": "stream"}}],
+        "users": [{"name": "md5", "password_hash": "A" * 27 + "=", "hashing_algorithm": "rabbit_password_hashing_md5", "tags": "management"}],
+        "exchanges": [{"name": "dice", "type": "x-random", **there}],
+        "queues": [*queues, {"name": "implied", **there}],
+        "bindings": [{"source": "dice", "destination": "quorum", **binding}, {"source": "amq.topic", "destination": "mqtt", **binding}],
+    }
+    queues[1]["durable"] = False  # no stream, whatever the default is
+    try:
+        answer = node.ask("POST", "definitions", file, query={"report": "true"})
+        assert answer.status == 200, answer.body
+        named = [row["object"].split(" in vhost")[0] for row in answer.json["without_effect"]]
+        assert named[:5] == ["vhost 'lacks'", "user 'md5'", "exchange 'dice'", "queue 'mqtt'", "queue 'implied'"]
+        assert len(named) == 7, "and both bindings"
+        assert sorted(queue["name"] for queue in node.get("queues/lacks").json) == ["quorum", "unset"]
+        assert node.get("users/md5").json["password_hash"] == ""
+        cluster.run("change_password", "md5", "new")
+        assert node.ask("POST", "definitions", file).status == 204
+        assert node.get("whoami", user="md5", password="new").status == 200
+    finally:
+        node.delete("vhosts/lacks")
+        node.delete("users/md5")

@@ -20,7 +20,8 @@ pub(super) fn restore_objects(file: &mut Map<String, Value>) {
     }
 }
 
-fn rows<'a>(file: &'a mut Map<String, Value>, list: &str) -> &'a mut [Value] {
+/// The rows of a list; none if it is no list.
+pub(super) fn rows<'a>(file: &'a mut Map<String, Value>, list: &str) -> &'a mut [Value] {
     let rows = file.get_mut(list).and_then(Value::as_array_mut);
     rows.map(Vec::as_mut_slice).unwrap_or_default()
 }

@@ -3,21 +3,32 @@
 //!
 //! Flow: after the file is read and before anything is refused, objects that exist already with
 //! other properties are taken out of the import, and so are those that could not come about and
-//! harm nobody: streams, the broker's own exchanges, and bindings of which an end is missing. Each
-//! is named, but for the broker's own, which are there as they should be. A definition in a virtual
-//! host that does not exist is left in, and so refused.
+//! harm nobody: streams, queues and exchanges of plugins' types, the broker's own exchanges, and
+//! bindings of which an end is missing. Each is named, but for the broker's own, which are there as
+//! they should be. A definition in a virtual host that does not exist is left in, and so refused.
+//! Parts of rows are passed over before the file is read: [`pass_over_parts`].
 
+use super::pairs::rows;
 use super::read::Definitions;
-use crate::CHUNK;
+use crate::nodes::EXCHANGE_TYPES;
+use crate::vhosts::UNSET;
+use crate::{CHUNK, users};
+use serde_json::{Map, Value as Json};
 use std::collections::{HashMap, HashSet};
 use warren_model::Definition;
-use warren_model::command::{Binding, DeclareQueue, Destination};
+use warren_model::command::{Binding, DeclareExchange, Destination};
 use warren_node::Node;
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{Table, is_predeclared};
 
 /// The name prefix of the broker's own exchanges.
 const OWN: &str = "amq.";
+/// The prefix of plugins' exchange types. An unknown type without it is misspelt, and refused.
+const OF_PLUGINS: &str = "x-";
+const QUEUE_TYPE: &str = "x-queue-type";
+const STREAM: &str = "stream";
+const MQTT: &str = "rabbit_mqtt_qos0_queue";
+const MD5: &str = "rabbit_password_hashing_md5";
 
 /// Whether a definition stays in the import.
 enum Verdict {
@@ -35,6 +46,73 @@ struct Given {
     /// By virtual host.
     exchanges: HashMap<String, HashSet<String>>,
     queues: HashMap<String, HashSet<String>>,
+}
+
+/// Takes out of a file's rows what would have them refused; returns the objects, each with a note.
+pub(super) fn pass_over_parts(
+    table: &Table,
+    file: &mut Map<String, Json>,
+) -> Vec<(String, String)> {
+    let name = |row: &Json, key: &str| row[key].as_str().unwrap_or_default().to_owned();
+    let (mut dropped, mut of_streams) = (Vec::new(), HashSet::new());
+    for vhost in rows(file, "vhosts") {
+        let name = name(vhost, "name");
+        for place in ["/default_queue_type", "/metadata/default_queue_type"] {
+            if let Some(kind) = vhost.pointer_mut(place).filter(|kind| **kind == STREAM) {
+                *kind = UNSET.into();
+                if of_streams.insert(name.clone()) {
+                    let why = "its default queue type is not taken over: there are no streams here";
+                    dropped.push((format!("vhost '{name}'"), why.to_owned()));
+                }
+            }
+        }
+    }
+    for queue in rows(file, "queues")
+        .iter_mut()
+        .filter(|row| row.is_object())
+    {
+        let may_stream = queue["durable"] != false && queue["auto_delete"] != true;
+        let is_stream = may_stream && of_streams.contains(&name(queue, "vhost"));
+        let implied = match queue["type"].as_str() {
+            Some(STREAM | "rabbit_stream_queue") => Some(STREAM),
+            Some(MQTT) => Some(MQTT),
+            Some(_) => None,
+            None => is_stream.then_some(STREAM),
+        };
+        if queue["arguments"].is_null() && implied.is_some() {
+            queue["arguments"] = Map::new().into();
+        }
+        if let Some(Json::Object(arguments)) = queue.get_mut("arguments") {
+            arguments.retain(|key, value| key != QUEUE_TYPE || *value != UNSET);
+            if let Some(kind) = implied {
+                arguments.entry(QUEUE_TYPE).or_insert_with(|| kind.into());
+            }
+        }
+    }
+    for user in rows(file, "users") {
+        if user["hashing_algorithm"] != MD5 || !user["password_hash"].is_string() {
+            continue;
+        }
+        // A password that was set after the first import must outlive the second.
+        let name = name(user, "name");
+        let known = table.user(&name).filter(|u| !u.password_hash.is_empty());
+        let (mut kept, then) = match known {
+            Some(known) => (
+                users::described(table, known),
+                "it keeps the password that it has",
+            ),
+            None => (
+                serde_json::json!({"password_hash": ""}),
+                "it has no password until one is set",
+            ),
+        };
+        for key in ["password_hash", "hashing_algorithm"] {
+            user[key] = kept[key].take();
+        }
+        let why = format!("its MD5 hash is not taken over: {then}");
+        dropped.push((format!("user '{name}'"), why));
+    }
+    dropped
 }
 
 /// Takes out of an import what is passed over, and names it.
@@ -76,10 +154,10 @@ impl Given {
         if !self.has_vhost(table, vhost) {
             return Verdict::Stays;
         }
-        let by_vhost = if let Definition::Queue(queue) = definition {
-            if is_stream(queue) {
-                return Verdict::Passed("not taken over: there are no streams here".into());
-            }
+        if let Some(kind) = lacking(definition) {
+            return Verdict::Passed(format!("not taken over: there are no {kind} here"));
+        }
+        let by_vhost = if let Definition::Queue(_) = definition {
             &mut self.queues
         } else {
             if name.is_empty() || name.starts_with(OWN) {
@@ -136,10 +214,18 @@ impl Given {
     }
 }
 
-fn is_stream(queue: &DeclareQueue) -> bool {
+/// The kind of object that a definition is of, if RabbitMQ has it and Warren does not.
+fn lacking(definition: &Definition) -> Option<String> {
+    if let Definition::Exchange(DeclareExchange { kind, .. }) = definition {
+        let lacks = kind.starts_with(OF_PLUGINS) && !EXCHANGE_TYPES.contains(&kind.as_str());
+        return lacks.then(|| format!("exchanges of the type {kind}"));
+    }
+    let Definition::Queue(queue) = definition else {
+        return None;
+    };
     let arguments = FieldTable::parse(&queue.arguments).unwrap_or_default();
-    matches!(
-        arguments.get("x-queue-type"),
-        Some(Value::LongStr(b"stream"))
-    )
+    let is = |kind: &str| matches!(arguments.get(QUEUE_TYPE), Some(Value::LongStr(given)) if given == kind.as_bytes());
+    let kinds = [(STREAM, "streams"), (MQTT, "queues of MQTT")];
+    let found = kinds.into_iter().find(|(kind, _)| is(kind));
+    found.map(|(_, called)| called.to_owned())
 }

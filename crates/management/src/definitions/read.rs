@@ -5,6 +5,7 @@
 //! silence: it is refused, unless the request says that it is to be ignored. RabbitMQ's notes on
 //! itself among the global parameters are passed over, and told in the report.
 
+use super::passed_over::pass_over_parts;
 use super::refusals::Refusals;
 use super::{arguments, pairs};
 use crate::administrators::{has_tag, is_administrator};
@@ -83,7 +84,10 @@ pub(super) fn definitions(
             reader.note(name);
         }
     }
-    let mut definitions = Definitions::default();
+    let mut definitions = Definitions {
+        dropped: pass_over_parts(&node.metadata().table().read(), &mut reader.lists),
+        ..Definitions::default()
+    };
     // Last, so that they do not stand in the way of what is imported.
     let mut limits = definitions.add_vhosts(&mut reader);
     limits.extend(definitions.add_users(&mut reader, node));

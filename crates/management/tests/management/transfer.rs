@@ -230,7 +230,7 @@ async fn nothing_is_imported_of_what_cannot_all_be() {
         (queues(json!("x")), "queues[1]"),
         (json!({"queues": {}}), "queues must be a list"),
         (
-            json!({"queues": [good], "exchanges": [{"name": "x", "vhost": "/", "type": "x-none"}]}),
+            json!({"queues": [good], "exchanges": [{"name": "x", "vhost": "/", "type": "none"}]}),
             "unknown exchange type",
         ),
         (

@@ -92,7 +92,7 @@ async fn the_default_type_is_that_of_queues_and_comes_back_from_an_export() {
     assert_eq!(api.post("definitions", older).await.0, 204);
     assert_eq!(api.get("queues/w/q").await["type"], "quorum");
     assert_eq!(api.get("vhosts/w").await["tags"], json!(["t"]));
-    let bad = json!({"vhosts": [{"name": "x", "default_queue_type": "stream"}]});
+    let bad = json!({"vhosts": [{"name": "x", "default_queue_type": "none"}]});
     assert_eq!(api.post("definitions", bad).await.0, 400);
 }
 
