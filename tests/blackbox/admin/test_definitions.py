@@ -263,3 +263,23 @@ def test_what_warren_lacks_is_passed_over_and_named(cluster):
     finally:
         node.delete("vhosts/lacks")
         node.delete("users/md5")
+
+
+def test_an_export_for_rabbitmq_leaves_out_and_names_what_it_refuses(cluster):
+    node = cluster[1]
+    node.put("vhosts/back", {})
+    try:
+        for kind in ("policies", "operator-policies"):
+            for name, more in (("own", {}), ("mixed", {"delayed-retry-min": 5, "delayed-retry-multiplier": 2})):
+                body = {"pattern": "", "apply-to": "queues", "definition": {"expiry": "exact", **more}}
+                assert node.put(f"{kind}/back/{name}", body) == 201
+        node.put("exchanges/back/later", {"type": "x-delayed-message", "arguments": {"x-delayed-type": "direct"}})
+        node.put("queues/back/q", {"durable": True, "arguments": {"x-expiry": "exact"}})
+        done = cluster.run("definitions", "export", "--vhost", "back", "--for-rabbitmq")
+        file = json.loads(done.stdout)
+        policies = file["policies"] + [row["value"] for row in file["parameters"]]
+        assert [row["definition"] for row in policies] == [{"delayed-retry-min": 5}] * 2
+        for note in ('operator policy "own" has no other key', '"mixed": expiry is', "min needs RabbitMQ 4.3", '"later" needs the plugin', '"q": x-expiry'):
+            assert note in done.stderr, done.stderr
+    finally:
+        node.delete("vhosts/back")

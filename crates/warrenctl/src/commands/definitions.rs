@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::Value;
 
-use super::Context;
 use super::user::Force;
+use super::{Context, for_rabbitmq};
 use crate::client::{Method, Request, segment};
 use crate::failure::Failure;
 use crate::output;
@@ -53,8 +53,8 @@ pub struct Options {
 pub struct Export {
     #[command(flatten)]
     options: Options,
-    /// Leave out the passwords that RabbitMQ cannot check, those that were set here, and name their
-    /// users.
+    /// Leave out and name what RabbitMQ refuses: passwords that were set here, and Warren's own
+    /// keys of policies. Name what needs RabbitMQ 4.3 or a plugin.
     #[arg(long)]
     for_rabbitmq: bool,
 }
@@ -134,7 +134,9 @@ pub fn export(
         })
     })?;
     if for_rabbitmq {
-        leave_out_own_hashes(context, &mut answer);
+        for note in for_rabbitmq::adapt(&mut answer) {
+            context.done(&note);
+        }
     }
     let text = format!("{answer:#}\n");
     let Some(file) = named(file) else {
@@ -159,24 +161,6 @@ fn write_privately(context: &Context, path: &Path, text: &str) -> std::io::Resul
         context.done(&format!("others may read {}: {error}", path.display()));
     }
     file.write_all(text.as_bytes())
-}
-
-/// RabbitMQ refuses a file that has an Argon2id hash.
-fn leave_out_own_hashes(context: &Context, definitions: &mut Value) {
-    let users = definitions.get_mut("users").and_then(Value::as_array_mut);
-    for user in users.into_iter().flatten() {
-        if user["hashing_algorithm"] != "argon2id" {
-            continue;
-        }
-        if user["password_hash"] != "" {
-            context.done(&format!(
-                "user {} has no password in this export: set it with rabbitmqctl change_password",
-                user["name"]
-            ));
-        }
-        user["password_hash"] = "".into();
-        user["hashing_algorithm"] = "rabbit_password_hashing_sha256".into();
-    }
 }
 
 /// Imports definitions from a file, or from standard input.

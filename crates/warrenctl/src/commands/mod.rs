@@ -13,6 +13,7 @@ pub mod connection;
 pub mod consumer;
 pub mod definitions;
 pub mod exchange;
+mod for_rabbitmq;
 mod health;
 pub mod join;
 pub mod limit;
