@@ -84,6 +84,9 @@ enum Command {
     Manual { folder: PathBuf },
 }
 
+/// The warning about an empty configuration file, which a failed template leaves behind.
+const SETS_NOTHING: &str = "sets nothing: this node is on its own, with the usual values";
+
 /// How often the storage is asked whether it has failed.
 const LOOK_AT_STORAGE: Duration = Duration::from_millis(250);
 /// How soon a node whose storage has failed starts again, if there is room.
@@ -147,7 +150,12 @@ fn main() -> ExitCode {
         if let Err(mistake) = check::files(&file, path) {
             return fail(EX_CONFIG, &mistake);
         }
-        println!("{} is right", path.display());
+        let verdict = if file.is_empty {
+            SETS_NOTHING
+        } else {
+            "is right"
+        };
+        println!("{} {verdict}", path.display());
         return ExitCode::SUCCESS;
     }
     if let Some(Command::Manual { folder }) = &arguments.command {
@@ -178,7 +186,7 @@ fn main() -> ExitCode {
     }
     if file.is_empty {
         let path = arguments.config.as_deref().unwrap_or(Path::new(""));
-        tracing::warn!(config = %path.display(), "the configuration file sets nothing: this node is on its own, with the usual values");
+        tracing::warn!(config = %path.display(), "the configuration file {SETS_NOTHING}");
     }
     let tls = match tls(&file, arguments.config.as_deref()) {
         Ok(tls) => tls,

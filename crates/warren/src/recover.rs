@@ -2,7 +2,8 @@
 
 use crate::local::{self, Request};
 use anyhow::Context as _;
-use std::io::IsTerminal as _;
+use encoding_rs::{Encoding, UTF_8};
+use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::path::Path;
 
 /// Makes a user an administrator through the node that runs with its data in this folder. The
@@ -22,9 +23,16 @@ fn password(user: &str) -> std::io::Result<String> {
         let text = format!("New password for '{user}': ");
         return rpassword::prompt_password_with_config(text, prompt.build());
     }
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
-    // Editors put a byte-order mark before what people see.
-    let line = line.trim_start_matches('\u{feff}');
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    let (mut input, mut bytes) = (std::io::stdin().lock(), Vec::new());
+    input.read_until(b'\n', &mut bytes)?;
+    // PowerShell writes UTF-16, in which that byte is half a character.
+    if Encoding::for_bom(&bytes).is_some_and(|(encoding, _)| encoding != UTF_8) {
+        input.read_to_end(&mut bytes)?;
+    }
+    let (text, _, is_malformed) = UTF_8.decode(&bytes);
+    if is_malformed {
+        return Err(std::io::Error::other("it is no text in UTF-8 or UTF-16"));
+    }
+    let line = text.lines().next().unwrap_or_default();
+    Ok(line.trim_end_matches('\r').to_owned())
 }

@@ -128,6 +128,7 @@ CASES = {
     "quorum_status": Case("-p complete q"), "cluster_status": Case(), "await_startup": Case(**ALONE), "forget_cluster_node": Case("nobody", **NONE),
     "list_feature_flags": Case(), "enable_feature_flag": Case("all", **ALONE), "set_cluster_name": Case("test"), "join_cluster": Case("x", **ELSEWHERE), "stop_app": Case(**ELSEWHERE),
     "start_app": Case(**ELSEWHERE), "reset": Case(**ELSEWHERE), "status": Case(), "ping": Case(nobody=OK),
+    "check_running": Case(**ALONE), "check_local_alarms": Case(), "await_online_nodes": Case("2"), "set_permissions_globally": Case("one .* .* .*"),
     "version": Case(**ALONE), "hash_password": Case("x", **ALONE), "report": Case(), "check_port_connectivity": Case(), "check_if_node_is_quorum_critical": Case(code=UNAVAILABLE),
     "set_vm_memory_high_watermark": Case("0.6"), "set_disk_free_limit": Case("50MB"), "environment": Case(**ELSEWHERE), "trace_on": Case(**ELSEWHERE), "trace_off": Case(**ELSEWHERE),
 }

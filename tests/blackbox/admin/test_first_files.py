@@ -71,6 +71,11 @@ def test_a_check_names_line_and_key(run, tmp_path, old, new, key):
     assert f"a/warren.toml:{line}: {key}" in run(WARREN, "--check", "--config", "a/warren.toml", code=78).stderr
 
 
+def test_a_check_tells_of_an_empty_file(run, tmp_path):
+    (tmp_path / "w.toml").write_text("# nothing\n")
+    assert run(WARREN, "--check", "--config", "w.toml").stdout.startswith("w.toml sets nothing")
+
+
 def test_manual_pages(run, tmp_path):
     run(CTL, "manual", "man")
     assert "machines of a new cluster" in (tmp_path / "man/warrenctl-cluster-new.1").read_text()

@@ -193,3 +193,21 @@ def test_definitions_go_through_pipes_and_into_private_files(cluster, tmp_path, 
     for file in (tmp_path / "old", tmp_path / "new"):
         cluster.run("export_definitions", str(file))
         assert file.stat().st_mode & 0o777 == 0o600
+
+
+def test_what_containers_and_their_scripts_run(cluster):
+    cluster.run("check_running")
+    cluster.run("check_local_alarms")
+    cluster.run("await_online_nodes", "3")
+    assert cluster.run("await_online_nodes", "4", "--timeout", "1", check=False).returncode == UNAVAILABLE
+    hashed = cluster.run("hash_password", "plain").stdout.strip()
+    cluster.run("add_user", "hashed", hashed, "--pre-hashed-password")
+    cluster.run("add_vhost", "second")
+    try:
+        cluster.run("authenticate_user", "hashed", "plain")
+        cluster.run("set_permissions_globally", "hashed", "c", "w", "r")
+        given = {p["vhost"]: p["configure"] + p["write"] + p["read"] for p in cluster[1].get("users/hashed/permissions").json}
+        assert given["/"] == given["second"] == "cwr"
+    finally:
+        cluster.run("delete_user", "hashed")
+        cluster.run("delete_vhost", "second")

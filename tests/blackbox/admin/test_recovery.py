@@ -6,9 +6,9 @@ import json
 import subprocess
 
 
-def recover(cluster, node, name: str, password: str) -> subprocess.CompletedProcess[str]:
+def recover(cluster, node, name: str, password: str, encoding: str = "utf-8") -> subprocess.CompletedProcess[str]:
     command = [str(cluster.binary), "recover-admin", name, "--config", str(cluster.directory / f"{node.name}.toml")]
-    return subprocess.run(command, input=password, capture_output=True, text=True, timeout=60)
+    return subprocess.run(command, input=password.encode(encoding).decode("latin-1"), capture_output=True, encoding="latin-1", timeout=60)
 
 
 def test_who_has_the_machine_gets_in_again(new_cluster, tmp_path):
@@ -34,6 +34,8 @@ def test_who_has_the_machine_gets_in_again(new_cluster, tmp_path):
         done = recover(cluster, node, "heir", "secret\n")
         assert done.returncode == 0 and "heir" in done.stdout, done.stderr
         cluster.run("--user", "heir", "--password", "secret", "cluster", "status")
+        assert recover(cluster, node, "heir", "wide\r\n", "utf-16").returncode == 0
+        cluster.run("--user", "heir", "--password", "wide", "cluster", "status")
     finally:
         cluster.stop()
     stopped = recover(cluster, node, "heir", "other\n")

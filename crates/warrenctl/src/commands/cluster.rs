@@ -233,6 +233,18 @@ pub fn await_node(context: &Context, patience: Duration) -> Result<(), Failure> 
     })
 }
 
+/// Waits until so many nodes are up, whatever the others do.
+pub fn await_online(context: &Context, count: usize, patience: Duration) -> Result<(), Failure> {
+    wait(context, patience, &format!("{count} nodes are up"), || {
+        let answer = match context.client.get("/api/cluster", &[]) {
+            Err(Failure::Unavailable(why)) => return Ok(Some(why)),
+            other => other?,
+        };
+        let up = members(&answer)?.iter().filter(|m| m["up"] == true).count();
+        Ok((up < count).then(|| format!("{up} of {count} nodes are up")))
+    })
+}
+
 fn await_ready(context: &Context, options: &AwaitReady) -> Result<(), Failure> {
     let patience = Duration::from_secs(options.timeout);
     wait(context, patience, "the cluster is ready", || {

@@ -119,6 +119,18 @@ pub fn set(
     context.change(Method::Put, &path(user, vhost), Some(&body), &done)
 }
 
+/// The same in every virtual host.
+pub fn set_everywhere(
+    context: &Context,
+    user: &str,
+    patterns: [&String; 3],
+) -> Result<(), Failure> {
+    let answer = context.client.get("/api/vhosts", &[])?;
+    let vhosts = super::listing::rows(&answer, "/api/vhosts")?.iter();
+    let mut names = vhosts.filter_map(|vhost| vhost["name"].as_str());
+    names.try_for_each(|vhost| set(context, user, vhost, patterns))
+}
+
 /// Takes permissions away without asking.
 pub fn clear(context: &Context, user: &str, vhost: &str) -> Result<(), Failure> {
     let done = format!("user '{user}' has no permissions in vhost '{vhost}' any more");

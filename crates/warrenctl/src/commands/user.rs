@@ -205,13 +205,14 @@ pub fn list(context: &Context, columns: &[&str]) -> Result<(), Failure> {
     context.list(&answer, "/api/users", columns)
 }
 
-/// Makes a user with a password.
-pub fn add(context: &Context, name: &str, password: &str) -> Result<(), Failure> {
+/// Makes a user with a password, or with its hash.
+pub fn add(context: &Context, name: &str, secret: &str, is_hash: bool) -> Result<(), Failure> {
     // An existing user keeps tags and password: this is no way to change them.
     if context.client.get(&path(name), &[]).is_ok() {
         return Err(Failure::Data(format!("user '{name}' exists already")));
     }
-    let body = json!({"tags": [], "password": password});
+    let key = if is_hash { "password_hash" } else { "password" };
+    let body = json!({"tags": [], key: secret});
     let done = format!("user '{name}' is there");
     context.change(Method::Put, &path(name), Some(&body), &done)
 }

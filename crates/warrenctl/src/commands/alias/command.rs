@@ -43,7 +43,7 @@ pub enum Command {
     ListUserPermissions(Name),
     /// Make a user; without a password, it is asked for, or read from standard input.
     #[command(after_help = "Example: warrenctl add_user alice < secret.txt")]
-    AddUser(Login),
+    AddUser(NewUser),
     /// Delete a user.
     #[command(after_help = "Example: warrenctl delete_user alice")]
     DeleteUser(ChangedUser),
@@ -73,6 +73,9 @@ pub enum Command {
     /// Set what a user may do.
     #[command(after_help = "Example: warrenctl set_permissions -p shop alice '.*' '.*' '.*'")]
     SetPermissions(Permissions),
+    /// Set what a user may do in every virtual host that there is now.
+    #[command(after_help = "Example: warrenctl set_permissions_globally alice '.*' '.*' '.*'")]
+    SetPermissionsGlobally(GlobalPermissions),
     /// Take a user's permissions away.
     #[command(after_help = "Example: warrenctl clear_permissions -p shop alice")]
     ClearPermissions(UserInVhost),
@@ -184,6 +187,9 @@ pub enum Command {
     /// Wait until the node serves.
     #[command(after_help = "Example: warrenctl await_startup --timeout 120")]
     AwaitStartup,
+    /// Wait until so many nodes are up.
+    #[command(after_help = "Example: warrenctl await_online_nodes 3 --timeout 120")]
+    AwaitOnlineNodes(Count),
     /// Take a node that is down out of the cluster for good.
     #[command(after_help = "Example: warrenctl forget_cluster_node node3")]
     ForgetClusterNode(Name),
@@ -221,6 +227,12 @@ pub enum Command {
     /// See whether the node answers and serves.
     #[command(after_help = "Example: warrenctl ping")]
     Ping,
+    /// See whether the node runs and serves, as rabbitmq-diagnostics does.
+    #[command(after_help = "Example: warrenctl check_running")]
+    CheckRunning,
+    /// See whether the node is low on memory or disk, as rabbitmq-diagnostics does.
+    #[command(after_help = "Example: warrenctl check_local_alarms")]
+    CheckLocalAlarms,
     /// Print this program's version.
     #[command(after_help = "Example: warrenctl version")]
     Version,
@@ -326,6 +338,23 @@ pub struct Login {
     pub(super) name: String,
     /// The password.
     pub(super) secret: Option<String>,
+}
+
+/// A user to be made.
+#[derive(Debug, Args)]
+pub struct NewUser {
+    #[command(flatten)]
+    pub(super) login: Login,
+    /// The password is a hash, as `hash_password` prints it.
+    #[arg(long)]
+    pub(super) pre_hashed_password: bool,
+}
+
+/// A number of nodes.
+#[derive(Debug, Args)]
+pub struct Count {
+    /// So many at least.
+    pub(super) count: usize,
 }
 
 /// A user and its tags.
@@ -486,12 +515,34 @@ pub struct ClearUserLimits {
 pub struct Permissions {
     #[command(flatten)]
     pub(super) user: UserInVhost,
+    #[command(flatten)]
+    pub(super) patterns: Patterns,
+}
+
+/// A user's permissions in all virtual hosts.
+#[derive(Debug, Args)]
+pub struct GlobalPermissions {
+    /// The user.
+    pub(super) name: String,
+    #[command(flatten)]
+    pub(super) patterns: Patterns,
+}
+
+/// The patterns of a permission.
+#[derive(Debug, Args)]
+pub struct Patterns {
     /// Names that may be declared and deleted.
-    pub(super) configure: String,
+    configure: String,
     /// Names that may be published to and bound.
-    pub(super) write: String,
+    write: String,
     /// Names that may be consumed from and bound from.
-    pub(super) read: String,
+    read: String,
+}
+
+impl Patterns {
+    pub(super) fn all(&self) -> [&String; 3] {
+        [&self.configure, &self.write, &self.read]
+    }
 }
 
 /// A queue in a virtual host.

@@ -123,7 +123,10 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             context.done("there are no feature flags: what all nodes understand is in use already");
             Ok(())
         }
-        Command::AddUser(login) => user::add(context, &login.name, &login.secret()?),
+        Command::AddUser(NewUser {
+            login,
+            pre_hashed_password,
+        }) => user::add(context, &login.name, &login.secret()?, *pre_hashed_password),
         Command::DeleteUser(ChangedUser { name, force }) => user::delete(context, name, *force),
         Command::ChangePassword(ChangePassword { login, force }) => {
             user::change_password(context, &login.name, &login.secret()?, *force)
@@ -139,9 +142,11 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         Command::UpdateVhostMetadata(options) => vhost::update(context, options),
         Command::DeleteVhost(Name { name }) => vhost::delete(context, name),
         Command::SetPermissions(options) => {
-            let patterns = [&options.configure, &options.write, &options.read];
             let UserInVhost { vhost, name } = &options.user;
-            permission::set(context, name, &vhost.vhost, patterns)
+            permission::set(context, name, &vhost.vhost, options.patterns.all())
+        }
+        Command::SetPermissionsGlobally(GlobalPermissions { name, patterns }) => {
+            permission::set_everywhere(context, name, patterns.all())
         }
         Command::ClearPermissions(UserInVhost { vhost, name }) => {
             permission::clear(context, name, &vhost.vhost)
@@ -218,6 +223,9 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         Command::AwaitStartup => {
             cluster::await_node(context, options.timeout.unwrap_or(cluster::STARTUP))
         }
+        Command::AwaitOnlineNodes(Count { count }) => {
+            cluster::await_online(context, *count, options.timeout.unwrap_or(cluster::STARTUP))
+        }
         Command::ForgetClusterNode(Name { name }) => cluster::forget(context, name, false),
         Command::SetClusterName(Name { name }) => cluster::rename(context, name),
         Command::SetVmMemoryHighWatermark(Watermark { limit }) => {
@@ -237,7 +245,10 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             "a node leaves with `warrenctl cluster drain NODE --wait`, is stopped, and forgotten with `warrenctl cluster forget NODE`; then its data folder may go",
         ),
         Command::Status => status(context),
-        Command::Ping => check::run(context, &check::Options::of("ready-to-serve-clients")),
+        Command::CheckLocalAlarms => check::run(context, &check::Options::of("local-alarms")),
+        Command::Ping | Command::CheckRunning => {
+            check::run(context, &check::Options::of("ready-to-serve-clients"))
+        }
         Command::CheckIfNodeIsQuorumCritical => {
             check::run(context, &check::Options::of("node-is-quorum-critical"))
         }

@@ -26,7 +26,8 @@ pub struct Options {
     /// Ask the node of this name.
     #[arg(long, short, value_name = "NODE")]
     node: Option<String>,
-    /// Give the node so long, as --deadline does; of await_startup, so long in all.
+    /// Give the node so long, as --deadline does; of await_startup and await_online_nodes, so
+    /// long in all.
     #[arg(long, short, value_name = "SECONDS", value_parser = crate::cli::seconds)]
     pub timeout: Option<Duration>,
     /// Whether the command line has --output.
