@@ -6,7 +6,7 @@ Run it on an idle machine, after a release build:
 
 One node gets a million small messages: without deadlines, with different ones, and with different
 ones under `x-expiry: exact`. It is killed and started. Then a policy makes them all expire at once,
-while another queue's confirms are timed.
+while another queue's confirms are timed. Last, larger messages come due in any order.
 """
 
 from __future__ import annotations
@@ -15,11 +15,12 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Callable
 
 from amqp import Connection
 from own import OwnCluster, own_cluster
 
-MESSAGES, BATCH = 1_000_000, 10_000
+MESSAGES, JITTERED, BATCH = 1_000_000, 150_000, 10_000
 MEMORY_MARK_MB, RESTART_MARK_S, CONFIRM_MARK_MS = 60, 0.5, 50
 # So many that some of them share the lane of the queue that expires.
 OTHERS = [f"other{number}" for number in range(12)]
@@ -48,31 +49,54 @@ def restart_s(cluster: OwnCluster) -> float:
         return time.monotonic() - begun
 
 
-def slowest_confirm_ms(cluster: OwnCluster) -> float:
+def slowest_confirm_ms(cluster: OwnCluster, act: Callable[[], object], seconds: float, left: int) -> float:
+    """Of other queues, for so long after `act`. So many messages must be ready then."""
     with Connection(cluster.amqp(1)) as connection:
         channel, slowest = connection.channel(), 0.0
         channel.confirm_select()
         for queue in OTHERS:
             channel.queue_declare(queue)
             channel.queue_bind(queue, "amq.fanout")
-        cluster.api(1).put("policies", "/", "end", body={"pattern": "^q$", "definition": {"message-ttl": 1}})
-        until = time.monotonic() + 3
+        act()
+        until = time.monotonic() + seconds
         while (begun := time.monotonic()) < until:
             channel.publish_confirmed("amq.fanout", "", b"")
             slowest = max(slowest, time.monotonic() - begun)
-        assert channel.exists("q").message_count == 0
+        assert channel.exists("q").message_count == left
         return slowest * 1000
+
+
+def at_once_ms(cluster: OwnCluster) -> float:
+    policy = {"pattern": "^q$", "definition": {"message-ttl": 1}}
+    return slowest_confirm_ms(cluster, lambda: cluster.api(1).put("policies", "/", "end", body=policy), 3, 0)
+
+
+def in_any_order_ms(cluster: OwnCluster) -> float:
+    def delay() -> None:
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            channel.queue_declare("q")
+            delays = [{"x-delivery-delay": 4000 + number * 7919 % 5003} for number in range(BATCH)]
+            frames = b"".join(channel.publish_bytes("", "q", bytes(1024), headers=delay) for delay in delays)
+            for _ in range(JITTERED // BATCH):
+                connection.send_raw(frames)
+            channel.exists("q")
+
+    return slowest_confirm_ms(cluster, delay, 11, JITTERED)
 
 
 def main() -> int:
     plain_mb, missed = None, False
     for expiry in (None, "head", "exact"):
         with tempfile.TemporaryDirectory() as folder, own_cluster(Path(folder), size=1) as cluster:
-            memory, restart, confirm = fill(cluster, expiry), restart_s(cluster), slowest_confirm_ms(cluster)
+            memory, restart, confirm = fill(cluster, expiry), restart_s(cluster), at_once_ms(cluster)
         plain_mb = plain_mb or memory
         print(f"{expiry or 'no deadlines'}: {memory - plain_mb:+.0f} MB, restart in {restart:.2f} s, slowest confirm {confirm:.0f} ms")
         missed |= memory - plain_mb > MEMORY_MARK_MB or restart > RESTART_MARK_S or confirm > CONFIRM_MARK_MS
-    return int(missed)
+    with tempfile.TemporaryDirectory() as folder, own_cluster(Path(folder), size=1) as cluster:
+        confirm = in_any_order_ms(cluster)
+    print(f"{JITTERED} delays of 1 KiB in any order: slowest confirm {confirm:.0f} ms")
+    return int(missed or confirm > CONFIRM_MARK_MS)
 
 
 if __name__ == "__main__":

@@ -89,6 +89,7 @@ async fn a_request_goes_on_behind_a_bookmark_and_ends_where_the_first_would_have
         .post("queues/%2F/from/move?from=1_2", body.clone())
         .await;
     assert_eq!(wrong.0, 400);
-    api.post("queues/%2F/from/move?from=0_0_1_3", body).await;
+    let path = format!("queues/%2F/from/move?from=0_{}_1_3", u64::MAX);
+    api.post(&path, body).await;
     assert_eq!(payloads(&api, "to").await, ["2"]);
 }
