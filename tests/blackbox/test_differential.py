@@ -1,36 +1,44 @@
 """The same random steps on a real RabbitMQ and on Warren, and what a client observes of both.
 
-`WARREN_SEEDS=100-600` runs other seeds than the first twenty. What must differ is not drawn: `tests/README.md` lists it.
+`WARREN_SEEDS=100-600` runs other seeds than the first ten. What must differ is not drawn: `tests/README.md` lists it.
 """
 
+import contextlib
+import copy
 import os
 import random
+import re
 import time
+from collections import Counter, defaultdict
 
 import pytest
 
 from amqp import ChannelClosed, Connection
 from own import own_cluster
+from queue_model import BY_KEY, CHANNELS, CONFIRMED, FANOUTS, LONG_MS, QUEUES, SHORT_MS, TRANSACTED, Model, NotDrawn
 from rabbitmq import own_rabbitmq
 from targets import HOST, eventually
 
 pytestmark = pytest.mark.alone("a leader that is replaced for lack of time marks messages as redelivered")
 
-FIRST, LAST = map(int, os.environ.get("WARREN_SEEDS", "1-20").split("-"))
-STEPS = 40
-PATIENCE_S = 10
-SHORT_MS, LONG_MS = 10, 600_000
+FIRST, LAST = map(int, os.environ.get("WARREN_SEEDS", "1-10").split("-"))
+STEPS = 60
+PATIENCE_S = 15
+KEYS = [*QUEUES, "nowhere"]
 RULES = {
-    "max-length": [1, 3, 6],
+    "max-length": [0, 1, 2, 3, 6],
     "max-length-bytes": [25, 60],
-    "message-ttl": [LONG_MS],
-    "expires": [LONG_MS],
-    "dead-letter-routing-key": ["died"],
+    "message-ttl": [0, SHORT_MS, SHORT_MS, LONG_MS],
+    "expires": [SHORT_MS, LONG_MS, LONG_MS, LONG_MS],
+    "dead-letter-routing-key": KEYS,
 }
 OF_TYPES = {
-    "classic": {"overflow": ["drop-head", "reject-publish", "reject-publish-dlx"], "max-priority": [1, 5]},
-    "quorum": {"delivery-limit": [0, 2]},
+    "classic": {"overflow": ["drop-head", "reject-publish", "reject-publish-dlx"], "max-priority": [1, 5], "single-active-consumer": [True]},
+    "quorum": {"delivery-limit": [0, 1, 2], "single-active-consumer": [True]},
 }
+PROPERTIES = {"expiration": ["0", str(SHORT_MS), str(LONG_MS)], "priority": [0, 1, 3, 9]}
+#: Every exchange leads to this queue as well, so that each death is seen.
+WITNESS = "witness"
 
 
 def observed(message):
@@ -38,94 +46,202 @@ def observed(message):
     headers = {name: value for name, value in message.headers.items() if name != "x-acquired-count"}
     for death in headers.get("x-death", []):
         del death["time"]
-    return message.body, message.exchange, message.routing_key, message.redelivered, {**message.properties, "headers": headers}
+    return message.body, message.exchange, message.routing_key, message.arguments.get("redelivered"), {**message.properties, "headers": headers}
 
 
 class Client:
-    """Uses one queue of one broker. Each step returns what was observed."""
+    """Uses the queues of one seed on one broker. Each step returns what was observed."""
 
-    def __init__(self, address, api, queue):
-        self.connection, self.api, self.queue, self.dead = Connection(address), api, queue, f"{queue}.dead"
-        self.ch, self.held, self.letters = self.connection.channel(), [], []
-        self.ch.confirm_select()
-        self.ch.exchange_declare(self.dead, "fanout")
-        self.ch.queue_declare(self.dead)
-        self.ch.queue_bind(self.dead, self.dead)
+    def __init__(self, address, api, seed):
+        self.connection, self.api, self.prefix = Connection(address, timeout=PATIENCE_S), api, f"s{seed}."
+        self.channels = {name: self.open(name) for name in CHANNELS}
+        self.received, self.deaths, self.delivery_tags = Counter(), Counter(), {}
+        self.witness = self.connection.channel()
+        self.witness.queue_declare(self.named(WITNESS), durable=False, exclusive=True)
+        self.witness.consume(self.named(WITNESS), no_ack=True)
+        for exchange in [BY_KEY, *FANOUTS]:
+            self.witness.exchange_declare(self.named(exchange), "topic" if exchange == BY_KEY else "fanout")
+            self.witness.queue_bind(self.named(WITNESS), self.named(exchange), "#")
 
-    def declare(self, rules):
-        arguments = {f"x-{key}": value for key, value in {**rules, "dead-letter-exchange": self.dead}.items()}
+    def named(self, name):
+        return self.prefix + name
+
+    def open(self, name):
+        ch = self.connection.channel()
+        ch.call("tx.select" if name == TRANSACTED else "confirm.select")
+        return ch
+
+    def take(self, method, *arguments):
+        """A step's answer, or its refusal with the first clause of the text."""
         try:
-            return self.connection.channel().queue_declare(self.queue, arguments=arguments).queue
+            return getattr(self, method)(*arguments)
         except ChannelClosed as refusal:
-            return refusal.code
+            self.channels = {name: self.open(name) if ch.number in self.connection.channel_closed else ch for name, ch in self.channels.items()}
+            return refusal.code, re.split("[:.] ", refusal.text)[0]
 
-    def policy(self, definition):
-        return self.api.put("policies", "/", self.queue, body={"pattern": f"^{self.queue}$", "apply-to": "queues", "definition": definition})
+    def come_to_rest(self, model):
+        """Waits for all that the model expects; the deliveries by their consumers, and the dead letters by their queues."""
+        news = defaultdict(list)
+        while self.deaths.total() < model.deaths.total():
+            [letter] = self.witness.deliveries(1)
+            queue = letter.headers["x-last-death-queue"].removeprefix(self.prefix)
+            self.deaths[queue] += 1
+            news[queue].append(observed(letter))
+        assert self.deaths == model.deaths, news
+        for consumer in model.consumers():
+            for message in self.channels[consumer.channel].deliveries(model.received[consumer.tag] - self.received[consumer.tag], tag=consumer.tag):
+                news[consumer.tag].append(self.receive(consumer.tag, message))
+        for queue in QUEUES:
+            if queue in model.queues:
+                eventually(lambda: self.has(queue, model.counts(queue)), PATIENCE_S, f"{queue} has {model.counts(queue)}")
+            else:  # a declare would keep it from expiring
+                eventually(lambda: self.take("bind", queue), PATIENCE_S, f"{queue} is gone, and a binding refused")
+        unexpected = [event for inbox in self.connection.inbox.values() for event in inbox if event.name == "basic.deliver"]
+        assert not unexpected, unexpected
+        return dict(news)
 
-    def publish(self, body, properties):
-        outcome = self.ch.publish_confirmed("", self.queue, body, properties=properties).outcome
-        if properties.get("expiration") == str(SHORT_MS):
-            time.sleep(3 * SHORT_MS / 1000)  # its time to live goes by
-        return outcome
+    def has(self, queue, counts):
+        found = self.witness.exists(self.named(queue))
+        assert counts.items() <= found.arguments.items(), found
+        return True
 
-    def get(self, no_ack):
-        message = self.ch.get(self.queue, no_ack=no_ack)
-        if message and not no_ack:
-            self.held.append(message.delivery_tag)
-        return message and observed(message)
-
-    def consume(self):
-        """The message at the head, if there is one, through a consumer that is cancelled then."""
-        if not self.ch.exists(self.queue).message_count:
-            return None
-        self.ch.qos(1)
-        tag = self.ch.consume(self.queue)
-        [message] = self.ch.deliveries(1)
-        self.ch.cancel(tag)
-        self.held.append(message.delivery_tag)
+    def receive(self, tag, message):
+        self.received[tag] += 1
+        self.delivery_tags[tag, self.received[tag]] = message.delivery_tag
         return observed(message)
 
-    def settle(self, which, method, options):
-        if self.held:
-            getattr(self.ch, method)(self.held.pop(which % len(self.held)), **options)
+    def with_names(self, rules):
+        return {key: self.named(value) if key.startswith("dead-letter") else value for key, value in rules.items()}
 
-    def purge(self):
-        return self.ch.queue_purge(self.queue).message_count
+    @contextlib.contextmanager
+    def spare_channel(self):
+        ch = self.connection.channel()
+        yield ch
+        ch.close()
 
-    def state(self):
-        """The queue's length, and its dead letters so far."""
-        length = self.ch.exists(self.queue).message_count
-        self.letters += map(observed, self.ch.drain(self.dead))
-        return [length, *self.letters]
+    # --- steps ---
+
+    def declare(self, queue, rules):
+        with self.spare_channel() as ch:
+            ch.queue_declare(self.named(queue), arguments={f"x-{key}": value for key, value in self.with_names(rules).items()})
+        with contextlib.suppress(ChannelClosed):  # it may have expired already
+            self.bind(queue)
+
+    def bind(self, queue):
+        with self.spare_channel() as ch:
+            for exchange in [BY_KEY, *(name for name, queues in FANOUTS.items() if queue in queues)]:
+                ch.queue_bind(self.named(queue), self.named(exchange), self.named(queue))
+
+    def delete(self, queue):
+        return self.witness.queue_delete(self.named(queue)).message_count
+
+    def policy(self, queue, rules):
+        policy = {"pattern": f"^{self.named(queue)}$", "apply-to": "queues", "definition": self.with_names(rules)}
+        return self.api.put("policies", "/", self.named(queue), body=policy)
+
+    def purge(self, queue):
+        with self.spare_channel() as ch:
+            return ch.queue_purge(self.named(queue)).message_count
+
+    def publish(self, channel, key, body, properties):
+        ch = self.channels[channel]
+        headers = {name: [self.named(each) for each in keys] for name, keys in properties["headers"].items()}
+        if channel == TRANSACTED:
+            ch.publish("", self.named(key), body, properties=properties, headers=headers, mandatory=True)
+            ch.barrier()
+            return None
+        result = ch.publish_confirmed("", self.named(key), body, properties=properties, headers=headers)
+        return result.outcome, [observed(message) for message in result.returned]
+
+    def get(self, channel, queue, no_ack):
+        message = self.channels[channel].get(self.named(queue), no_ack=no_ack)
+        return message and self.receive("get", message)
+
+    def consume(self, channel, queue, tag, prefetch, priority, exclusive):
+        self.channels[channel].qos(prefetch or 0)
+        return self.channels[channel].consume(self.named(queue), tag, no_ack=not prefetch, exclusive=exclusive, arguments={"x-priority": priority})
+
+    def cancel(self, channel, tag):
+        return self.channels[channel].cancel(tag).consumer_tag
+
+    def settle(self, channel, name, how):
+        ch = self.channels[channel]
+        if how == "ack":
+            ch.ack(self.delivery_tags[name] if name else 0, multiple=not name)
+        elif name:
+            ch.reject(self.delivery_tags[name], requeue=how == "requeue")
+        else:
+            ch.nack(0, multiple=True, requeue=how == "requeue")
+        ch.barrier()
+
+    def commit(self):
+        ch = self.channels[TRANSACTED]
+        ch.call("tx.commit")
+        return [observed(ch.wait("basic.return")) for _ in ch.quiet(0, "basic.return")]
+
+    def rollback(self):
+        self.channels[TRANSACTED].call("tx.rollback")
+
+    def reopen(self, channel):
+        self.channels[channel].close()
+        self.channels[channel] = self.open(channel)
 
 
-def steps(rng):
-    """Names of a client's methods, with their arguments."""
+def draw(rng, model):
+    """The name of a step, with its arguments."""
 
-    def some(choices):
-        return {key: rng.choice(values) for key, values in choices.items() if rng.random() < 0.4}
+    def some(choices, chance=0.25):
+        return {key: rng.choice(values) for key, values in choices.items() if rng.random() < chance}
 
-    kind = rng.choice(["classic", "classic", "quorum"])
-    rules = {"queue-type": kind, **some(RULES | OF_TYPES[kind])}
-    properties = {"expiration": [str(SHORT_MS), str(LONG_MS)]}
-    settlements = [("ack", {}), ("reject", {"requeue": True}), ("reject", {"requeue": False}), ("nack", {"requeue": False})]
-    if kind == "classic":
-        properties["priority"] = [0, 1, 3, 9]
-        settlements.append(("nack", {"requeue": True}))
-    if definition := some(RULES):
-        yield "policy", definition
-    yield "declare", rules
-    for number in range(STEPS):
-        weighted = [
-            (20, ("publish", str(number).encode().ljust(rng.randrange(2, 20)), {"delivery_mode": 2, **some(properties)})),
-            (10, ("get", rng.random() < 0.2)),
-            (10, ("settle", rng.randrange(10), *rng.choice(settlements))),
-            (3, ("consume",)),
-            (2 * (kind == "classic"), ("policy", {"expires": LONG_MS, **some(RULES)})),
-            (1, ("purge",)),
-            (1, ("declare", rules | some(RULES))),
-        ]
-        yield rng.choices([step for _, step in weighted], [weight for weight, _ in weighted])[0]
+    def new_rules():
+        kind = rng.choice(["classic", "classic", "quorum"])
+        return {"queue-type": kind, "dead-letter-exchange": rng.choice([BY_KEY] * 3 + [*FANOUTS]), **some(RULES), **some(OF_TYPES[kind], 0.4)}
+
+    queue, channel = rng.choice(QUEUES), rng.choice([CONFIRMED, *CHANNELS])
+    policy = ("policy", queue, {"expires": LONG_MS, **some(RULES)})
+    if queue not in model.queues and rng.random() < 0.9:
+        return policy if rng.random() < 0.3 else ("declare", queue, new_rules())
+    rules = model.queues[queue].arguments if queue in model.queues else new_rules()
+    body = str(model.steps).encode().ljust(rng.randrange(2, 20))
+    others = rng.sample([key for key in KEYS if key != queue], 3)
+    copies = some({"CC": [others[:1], others[:2], [queue]], "BCC": [others[2:]]}, 0.2)
+    held, consumers = model.unsettled(channel), model.consumers()
+    weighted = [
+        (30, lambda: ("publish", channel, queue, body, {"delivery_mode": 2, "headers": copies, **some(PROPERTIES)})),
+        (10, lambda: ("get", channel, queue, rng.random() < 0.2)),
+        (25 * bool(held), lambda: ("settle", channel, rng.choice(held).name, rng.choice(["ack", "requeue", "discard", "discard"]))),
+        (5 * bool(held), lambda: ("settle", channel, None, rng.choice(["ack", "requeue", "discard"]))),
+        (7, lambda: ("consume", channel, queue, f"c{model.steps}", rng.choice([1, 1, 1, 2, 2, 3, None]), rng.choice([-1, 0, 0, 5]), rng.random() < 0.1)),
+        (len(consumers), lambda: ("cancel", (consumer := rng.choice(consumers)).channel, consumer.tag)),
+        (4 * len(model.uncommitted_publishes + model.uncommitted_settlements), lambda: (rng.choice(["commit"] * 4 + ["rollback"]),)),
+        (2, lambda: ("reopen", channel)),
+        (2, lambda: policy),
+        (2, lambda: ("declare", queue, rng.choice([rules, rules | some(RULES), new_rules()]))),
+        (1, lambda: (rng.choice(["purge", "delete"]), queue)),
+    ]
+    return rng.choices([step for _, step in weighted], [weight for weight, _ in weighted])[0]()
+
+
+def steps(seed):
+    """Steps, each with the model after it. The last ones look at what is left in the queues."""
+    rng, model = random.Random(seed), Model()
+
+    def is_taken(step):
+        nonlocal model
+        with contextlib.suppress(NotDrawn):
+            trial = copy.deepcopy(model)
+            trial.take(*step)
+            model = trial
+            return True
+        return False
+
+    while model.steps < STEPS:
+        if is_taken(step := draw(rng, model)):
+            yield step, model
+    for name, queue in list(model.queues.items()):
+        for _ in queue.ready:
+            if is_taken(step := ("get", CONFIRMED, name, True)):
+                yield step, model
 
 
 @pytest.fixture(scope="module")
@@ -136,15 +252,12 @@ def brokers(tmp_path_factory):
 
 @pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
 def test_a_client_observes_the_same_as_on_rabbitmq(brokers, seed):
-    rabbit, warren = (Client(address, api, f"q{seed}") for address, api in brokers)
-
-    def alike():
-        assert warren.state() == rabbit.state()
-        return True
-
+    rabbit, warren = (Client(address, api, seed) for address, api in brokers)
     with rabbit.connection, warren.connection:
-        for number, (method, *arguments) in enumerate(steps(random.Random(seed))):
-            print(method, *arguments)
-            assert getattr(warren, method)(*arguments) == getattr(rabbit, method)(*arguments)
-            if number or method != "policy":
-                eventually(alike, PATIENCE_S, "equal lengths and dead letters")
+        for step, model in steps(seed):
+            print(*step)
+            assert warren.take(*step) == rabbit.take(*step)
+            expected = rabbit.come_to_rest(model)  # if this fails, the model is wrong
+            assert warren.come_to_rest(model) == expected
+            if model.has_young():
+                time.sleep(2 * SHORT_MS / 1000)  # its time to live goes by
