@@ -1,5 +1,6 @@
 """Frameworks that delay work with TTLs and dead letters, while one node of three is killed and comes back."""
 
+import itertools
 import subprocess
 import sys
 import time
@@ -11,17 +12,21 @@ from own import own_cluster
 from targets import eventually
 
 PATIENCE_S = 90
-DELAY_MS = 1500
+DELAY_MS = 2000
+PERSISTENT = {"delivery_mode": 2}
 APPLICATION = """
 from celery import Celery, chord
 from kombu import Exchange, Queue
 
-app = Celery("shop", broker="amqp://guest:guest@{host}:{port}//", backend="file://{results}")
+app = Celery("shop", broker="{urls}", backend="file://{results}")
 app.conf.task_queues = [Queue("celery", Exchange("tasks", "topic"), "celery", queue_arguments={{"x-queue-type": "quorum"}})]
 app.conf.broker_transport_options = {{"confirm_publish": True}}
+# The worker's exclusive control queue is locked until its node is back or marked down. By default, the worker ends at that refusal.
+app.conf.broker_channel_error_retry = True
 
 @app.task(name="double", bind=True)
 def double(task, number):
+    assert task.request.delivery_info["exchange"].startswith("celery_delayed"), "the worker has waited by itself"
     if not task.request.retries:
         raise task.retry(countdown=2)
     return 2 * number
@@ -44,40 +49,64 @@ def cluster(tmp_path_factory):
 
 
 def test_celery_retries_and_joins_through_its_delay_queues(cluster, tmp_path):
-    host, port = cluster.amqp(1)
-    (tmp_path / "shop.py").write_text(APPLICATION.format(host=host, port=port, results=tmp_path, patience=PATIENCE_S))
+    """The worker begins at the first node, and loses it while the tasks wait."""
+    urls = ";".join(f"amqp://guest:guest@{host}:{port}//" for host, port in map(cluster.amqp, cluster.all()))
+    (tmp_path / "shop.py").write_text(APPLICATION.format(urls=urls, results=tmp_path, patience=PATIENCE_S))
     command = [sys.executable, "-m", "celery", "-A", "shop", "worker", "--pool", "solo", "--without-mingle", "--without-gossip"]
     with subprocess.Popen(command, cwd=tmp_path, stdin=subprocess.DEVNULL) as worker:
         try:
             eventually(lambda: cluster.api(1).get("bindings", "/", "e", "celery_delayed_delivery", "e", "tasks"), PATIENCE_S, "the worker's bindings")
             with subprocess.Popen([sys.executable, "shop.py"], cwd=tmp_path, stdout=subprocess.PIPE, text=True) as caller:
                 assert caller.stdout.readline() == "sent\n"
-                cluster.restart(2)
+                [consumer] = eventually(lambda: cluster.api(1).get("queues", "/", "celery")["consumer_details"], PATIENCE_S, "the worker consumes")
+                assert consumer["channel_details"]["node"] == "node1"
+                cluster.restart(1)
                 assert caller.stdout.read() == "20\n"
         finally:
             worker.kill()
-    entered = cluster.api(1).get("exchanges", "/", "celery_delayed_27")["message_stats"]["publish_in"]
-    assert entered >= 10, "the worker has waited by itself"
 
 
-def test_a_queue_for_each_delay_hands_on_and_goes_away(cluster):
-    """As Symfony's Messenger and Laravel's RabbitMQ queue do it."""
-    arguments = {"x-message-ttl": DELAY_MS, "x-expires": DELAY_MS + 10_000, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}
-    queues = {f"delay.{number}" for number in range(12)}
-    with Connection(cluster.amqp(1)) as connection:
+def delay_as_symfony(ch, queue, job):
+    """Messenger's AMQP transport declares and binds its delay queue before each publish."""
+    delay = f"delay_{queue}__{DELAY_MS}_delay"
+    ch.queue_declare(delay, arguments=delaying(DELAY_MS + 10_000, queue, ""))
+    ch.queue_bind(delay, "delays", delay)
+    assert ch.routed("delays", delay, job, properties=PERSISTENT)
+
+
+def delay_as_laravel(ch, queue, job):
+    """Its RabbitMQ queue looks for the job's queue and declares its delay queue before each publish."""
+    delay = f"{queue}.delay.{DELAY_MS}"
+    ch.exists(queue)
+    ch.queue_declare(delay, arguments=delaying(2 * DELAY_MS, "", queue))
+    assert ch.routed("", delay, job, properties=PERSISTENT)
+
+
+def delaying(expires_ms, exchange, key):
+    return {"x-message-ttl": DELAY_MS, "x-expires": expires_ms, "x-dead-letter-exchange": exchange, "x-dead-letter-routing-key": key}
+
+
+def test_delay_queues_hand_on_while_they_are_declared_again_and_then_go_away(cluster):
+    """Laravel's delay queues would expire with the second round's jobs, if declares did not renew them."""
+    queues = [f"jobs{number}" for number in range(6)]  # so many that each node leads some of their delay queues
+    with Connection(cluster.amqp(1), timeout=PATIENCE_S) as connection:
         ch = connection.channel()
         ch.confirm_select()
-        ch.queue_declare("jobs")
-        ch.consume("jobs", no_ack=True)
-        began = time.monotonic()
+        ch.exchange_declare("delays")
         for queue in queues:
-            ch.queue_declare(queue, arguments=arguments)
-            assert ch.routed("", queue, queue.encode())
-        cluster.kill(3)
-        missing = set(queues)
-        while missing:
-            [job] = ch.deliveries(1, PATIENCE_S)
-            assert time.monotonic() - began >= DELAY_MS / 1000
-            missing.discard(job.body.decode())
-    cluster.start(3)
-    eventually(lambda: queues.isdisjoint(queue["name"] for queue in cluster.api(1).get("queues")), PATIENCE_S, "the queues expire")
+            ch.exchange_declare(queue, "fanout")
+            ch.queue_declare(queue)
+            ch.queue_bind(queue, queue)
+            ch.consume(queue, queue, no_ack=True)
+        for number, meanwhile in enumerate([cluster.kill, cluster.start, lambda _: None]):
+            due = {}
+            for queue, delay in itertools.product(queues, [delay_as_symfony, delay_as_laravel]):
+                job = f"{number} {delay.__name__}".encode()
+                due[queue, job] = time.monotonic() + DELAY_MS / 1000
+                delay(ch, queue, job)
+            meanwhile(3)
+            while due:
+                [job] = ch.deliveries(1)
+                assert time.monotonic() >= due.pop((job.consumer_tag, job.body), 0)  # a job may come twice
+    # Symfony's stay for ten seconds more.
+    eventually(lambda: not any(".delay." in queue["name"] for queue in cluster.api(1).get("queues")), PATIENCE_S, "Laravel's queues expire")
