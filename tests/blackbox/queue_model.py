@@ -191,7 +191,6 @@ class Model:
         keys, blind = [key, *headers.get("CC", [])], headers.get("BCC", [])
         message = Message(len(body), keys, blind, properties.get("priority"), int(properties.get("expiration", LONG_MS)) <= SHORT_MS)
         targets = self.route(BY_KEY, keys + blind)
-        leave_out(blind and not targets, "a returned message with BCC")
         if channel == TRANSACTED:
             self.uncommitted_publishes.append((targets, message))
         else:

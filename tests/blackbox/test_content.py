@@ -390,6 +390,12 @@ def test_a_copy_that_is_no_text_is_passed_over(nodes, header):
     assert ch.bodies("copy") == [b"m"]
 
 
+def test_a_return_has_no_blind_copies(nodes):
+    ch = nodes.channel(1)
+    ch.publish("", "nobody", b"m", mandatory=True, headers={"BCC": ["secret"], "CC": ["open"]})
+    assert ch.wait("basic.return").headers == {"CC": ["open"]}
+
+
 def test_a24_cc_and_bcc(nodes):
     """CC and BCC arrays are further routing keys, one copy a queue; BCC is removed before delivery."""
     ch = nodes.channel(1, confirm=True)

@@ -167,6 +167,22 @@ pub struct Properties<'a> {
 }
 
 impl<'a> Properties<'a> {
+    /// The encoded list without a header, if it has that.
+    #[must_use]
+    pub fn without_header(&self, header: &str) -> Option<Vec<u8>> {
+        let headers = self.headers.filter(|all| all.get(header).is_some())?;
+        let mut kept = crate::TableBuilder::default();
+        for (name, value) in headers
+            .iter()
+            .filter(|(name, _)| name.as_bytes() != header.as_bytes())
+        {
+            kept.put_value(name.as_bytes(), &value);
+        }
+        let (headers, mut rewritten) = (Some(kept.as_table()), Vec::new());
+        Properties { headers, ..*self }.encode(&mut rewritten);
+        Some(rewritten)
+    }
+
     /// Reads a property list.
     ///
     /// Further flag words are skipped. If they (or the first word's spare bit) announce properties, those come after the known ones and

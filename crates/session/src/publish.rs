@@ -98,7 +98,7 @@ impl Whole<'_> {
         self.exchange.len() + self.routing_key.len() + self.properties.len() + self.body.len()
     }
 
-    /// Writes basic.return with the message.
+    /// Writes basic.return with the message, without its blind copies.
     pub(crate) fn give_back(&self, channel: u16, frame_max: u32, out: &mut Vec<u8>) {
         let method = BasicReturn {
             reply_code: NO_ROUTE,
@@ -107,12 +107,14 @@ impl Whole<'_> {
             routing_key: ShortStr::new(self.routing_key).unwrap_or_default(),
         };
         Method::BasicReturn(method).write(channel, out);
+        let properties = warren_protocol::Properties::parse(self.properties).ok();
+        let rewritten = properties.and_then(|list| list.without_header("BCC"));
         write_content(
             out,
             channel,
             frame_max,
             CLASS_BASIC,
-            self.properties,
+            rewritten.as_deref().unwrap_or(self.properties),
             self.body,
         );
     }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use warren_model::command::Place;
 use warren_model::head::Flags;
 use warren_model::{Level, NodeId, QueueId, Refusal};
-use warren_protocol::{Properties, SYNTAX_ERROR, TableBuilder, property_flags};
+use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_routing::Table;
 
 /// The user who publishes. A publisher has the same one all its life, since the routes that it
@@ -68,7 +68,9 @@ impl Publisher {
         let hops = self.way(author, draft, &copies)?;
         let flags = self.flags(&hops, &properties)?;
         let keeps_bcc = flags.has(Flags::BLIND_COPIES);
-        let rewritten = (!keeps_bcc).then(|| without_bcc(&properties)).flatten();
+        let rewritten = (!keeps_bcc)
+            .then(|| properties.without_header("BCC"))
+            .flatten();
         let properties = rewritten.as_deref().unwrap_or(draft.properties);
         Ok(then(
             self,
@@ -136,8 +138,11 @@ impl Publisher {
     fn reply(&mut self, vhost: &str, draft: &Draft<'_>, copies: &[u8], tag: Option<Tag>) -> u32 {
         let addresses = reply_addresses(draft, copies);
         for &(node, address) in &addresses {
-            let blind = (!copies.is_empty())
-                .then(|| without_bcc(&Properties::parse(draft.properties).ok()?));
+            let blind = (!copies.is_empty()).then(|| {
+                Properties::parse(draft.properties)
+                    .ok()?
+                    .without_header("BCC")
+            });
             let head = replies::Head {
                 vhost: vhost.to_owned(),
                 address: address.to_owned(),
@@ -301,20 +306,4 @@ pub(super) fn reply_addresses<'a>(
         addresses.dedup();
     }
     addresses
-}
-
-/// The property list without the header `BCC`, if it has that.
-fn without_bcc(properties: &Properties<'_>) -> Option<Vec<u8>> {
-    let headers = properties.headers.filter(|h| h.get("BCC").is_some())?;
-    let mut kept = TableBuilder::default();
-    for (name, value) in headers.iter().filter(|(name, _)| name.as_bytes() != b"BCC") {
-        kept.put_value(name.as_bytes(), &value);
-    }
-    let (headers, mut rewritten) = (Some(kept.as_table()), Vec::new());
-    Properties {
-        headers,
-        ..*properties
-    }
-    .encode(&mut rewritten);
-    Some(rewritten)
 }
