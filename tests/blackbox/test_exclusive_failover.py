@@ -4,8 +4,9 @@ import time
 
 import pytest
 
-from amqp import ChannelClosed, Closed
+from amqp import ChannelClosed, Closed, Connection
 from helpers import spread_only
+from own import own_cluster
 from targets import eventually
 
 CLIENTS = 200
@@ -133,3 +134,15 @@ def test_exclusive_queues_of_a_closed_channel_stay(nodes):
     except Closed as closed:
         assert closed.code == 404
     assert connection.channel().exists("q1").queue == "q1"
+
+
+def test_a_client_whose_node_has_died_gets_its_queue_back_at_the_first_try(tmp_path):
+    with own_cluster(tmp_path) as cluster, Connection(cluster.amqp(2), timeout=20) as second:
+        first = Connection(cluster.amqp(1))
+        first.channel().queue_declare("mine", exclusive=True)
+        with pytest.raises(ChannelClosed) as refusal:
+            second.channel().queue_declare("mine", exclusive=True)
+        assert refusal.value.code == 405, "its owner lives"
+        cluster.kill(1)
+        first.drop()
+        assert second.channel().queue_declare("mine", exclusive=True).queue == "mine"

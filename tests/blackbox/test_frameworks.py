@@ -21,8 +21,6 @@ from kombu import Exchange, Queue
 app = Celery("shop", broker="{urls}", backend="file://{results}")
 app.conf.task_queues = [Queue("celery", Exchange("tasks", "topic"), "celery", queue_arguments={{"x-queue-type": "quorum"}})]
 app.conf.broker_transport_options = {{"confirm_publish": True}}
-# The worker's exclusive control queue is locked until its node is back or marked down. By default, the worker ends at that refusal.
-app.conf.broker_channel_error_retry = True
 
 @app.task(name="double", bind=True)
 def double(task, number):

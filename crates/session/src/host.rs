@@ -92,6 +92,9 @@ pub enum Request {
     /// tx.commit: the channel's staged publishes go to their queues. Answer: [`Reply::Done`] when
     /// all have them, or refused.
     Commit,
+    /// Waits until this exclusive queue is gone, or its owner's node is known to live. Answer:
+    /// [`Reply::Done`].
+    AwaitLock(String),
     /// Whether a direct reply-to address lives. Answer: [`Reply::Counts`], or refused.
     FindReplyAddress(String),
     /// queue.delete. Answer: [`Reply::Counted`] with the messages deleted, or refused.
@@ -187,6 +190,8 @@ pub trait Host {
     fn check_consumer(&self, queue: &str, arguments: &[u8]) -> Result<(), Refusal>;
     /// A queue of the session's virtual host: 404 if there is none, 405 if it belongs to another connection.
     fn find_queue(&self, name: &str) -> Result<QueueRef, Refusal>;
+    /// Whether a queue is exclusive to a connection of another node, which may be dead.
+    fn is_locked_elsewhere(&self, queue: &str) -> bool;
     /// Whether a queue goes when it is unused: its owner must hear of each declare then.
     fn may_expire(&self, queue: &str) -> bool;
     /// Whether every node that routes knows of an exchange what this one knows, be it there or not.

@@ -6,7 +6,7 @@ use crate::basic::short;
 use crate::channel::{Channel, State};
 use crate::connection::Core;
 use crate::publish::Unfinished;
-use crate::{Fault, Flow, Host, Reply, Request};
+use crate::{Check, Fault, Flow, Host, Reply, Request};
 use warren_model::command::DeclareQueue;
 use warren_model::{Command, Outcome, QueueRef, Refusal};
 use warren_protocol::{
@@ -31,6 +31,8 @@ pub(crate) enum Waiting {
     Redeclared(Box<DeclareQueue>),
     /// The same, once all nodes know the queue.
     Barrier(String, QueueRef),
+    /// A declare that is checked again when it is known whether its queue's owner lives.
+    Locked(Box<DeclareQueue>),
     /// queue.delete-ok. These consumers have lost their queue meanwhile, and are told after it.
     Deleted(Vec<u32>),
     Purged,
@@ -65,6 +67,11 @@ pub(crate) struct Pending {
     pub(crate) no_wait: bool,
     pub(crate) waiting: Waiting,
     pub(crate) reply: Option<Reply>,
+}
+
+fn declare_anew(command: Box<DeclareQueue>) -> Box<(Waiting, Request)> {
+    let request = Request::Propose(Command::DeclareQueue((*command).clone()));
+    Box::new((Waiting::Queue(command), request))
 }
 
 impl Channel {
@@ -213,8 +220,7 @@ impl Channel {
         }
         let waiting = if let Waiting::Redeclared(command) = waiting {
             if matches!(&reply, Reply::Refused(why) if *why == Refusal::deleted_meanwhile()) {
-                let request = Request::Propose(Command::DeclareQueue((*command).clone()));
-                return Ok(Some(Box::new((Waiting::Queue(command), request))));
+                return Ok(Some(declare_anew(command)));
             }
             Waiting::Counts(command.name)
         } else {
@@ -232,8 +238,7 @@ impl Channel {
                 self.answer(core, no_wait, method)?
             }
             (Waiting::Queue(command), Reply::Outcome(Outcome::Retry)) => {
-                let request = Request::Propose(Command::DeclareQueue((*command).clone()));
-                return Ok(Some(Box::new((Waiting::Queue(command), request))));
+                return Ok(Some(declare_anew(command)));
             }
             (
                 Waiting::Queue(command),
@@ -251,6 +256,12 @@ impl Channel {
                     Waiting::Redeclared(command),
                     Request::Count(QueueRef { id, place }),
                 ))));
+            }
+            (Waiting::Locked(command), Reply::Done) => {
+                if let Check::Refused(refusal) = host.check_queue(&command) {
+                    return Err(refusal.into());
+                }
+                return Ok(Some(declare_anew(command)));
             }
             (Waiting::Barrier(name, queue), Reply::Outcome(Outcome::Done)) => {
                 let (waiting, request) = (Waiting::Counts(name), Request::Count(queue));

@@ -334,6 +334,23 @@ impl Channel {
         };
         let first = self.pending.is_empty();
         match host.check_queue(&command) {
+            Check::Refused(refusal)
+                if first
+                    && refusal.code == wire::RESOURCE_LOCKED
+                    && host.is_locked_elsewhere(&command.name) =>
+            {
+                let request = Request::AwaitLock(command.name.clone());
+                let waiting = Waiting::Locked(Box::new(command));
+                self.ask(
+                    core,
+                    Class::Alone,
+                    (50, 10),
+                    m.no_wait,
+                    waiting,
+                    request,
+                    host,
+                )
+            }
             Check::Refused(refusal) if first => Err(refusal.into()),
             Check::Refused(_) => Ok(Flow::Stall),
             Check::Equivalent(warren_model::Outcome::Queue { id, place, .. }) if first => {

@@ -217,9 +217,11 @@ fn some_reply(rng: &mut Rng, request: &Request) -> Reply {
             messages: 1,
             consumers: 1,
         },
-        Request::Consume { .. } | Request::Cancel { .. } | Request::Fence | Request::Commit => {
-            Reply::Done
-        }
+        Request::Consume { .. }
+        | Request::Cancel { .. }
+        | Request::Fence
+        | Request::Commit
+        | Request::AwaitLock(_) => Reply::Done,
         Request::Get { .. } => Reply::Empty,
         Request::Purge(_) | Request::Delete { .. } => Reply::Counted(2),
     }

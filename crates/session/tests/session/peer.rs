@@ -242,6 +242,10 @@ impl Host for FakeHost {
             .ok_or_else(|| Refusal::not_found(format!("no queue '{name}' in vhost '/'")))
     }
 
+    fn is_locked_elsewhere(&self, _: &str) -> bool {
+        false
+    }
+
     fn may_expire(&self, _: &str) -> bool {
         self.queues_expire
     }
@@ -621,9 +625,11 @@ impl Peer {
                 messages: 3,
                 consumers: 2,
             },
-            Request::Consume { .. } | Request::Cancel { .. } | Request::Fence | Request::Commit => {
-                Reply::Done
-            }
+            Request::Consume { .. }
+            | Request::Cancel { .. }
+            | Request::Fence
+            | Request::Commit
+            | Request::AwaitLock(_) => Reply::Done,
             Request::Get { .. } => Reply::Empty,
             Request::Purge(_) | Request::Delete { .. } => Reply::Counted(4),
         }

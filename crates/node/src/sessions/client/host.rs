@@ -182,6 +182,10 @@ impl Host for Client {
         })
     }
 
+    fn is_locked_elsewhere(&self, queue: &str) -> bool {
+        self.foreign_lock(queue).is_some()
+    }
+
     fn may_expire(&self, queue: &str) -> bool {
         let table = self.node.metadata().table().read();
         let view = table.queue(&self.vhost, queue);
@@ -319,6 +323,7 @@ impl Host for Client {
             }
             Request::Fence => self.fence(channel, id),
             Request::Commit => self.transactions.commit(channel, id),
+            Request::AwaitLock(name) => self.await_lock(channel, id, &name),
             Request::FindReplyAddress(address) => self.find_reply_address(channel, id, address),
             Request::Count(queue) => self.ask(channel, id, queue, Ask::Count, Then::Reply),
             Request::Consume {
@@ -541,6 +546,7 @@ impl Client {
             | Request::Count(_)
             | Request::Cancel { .. }
             | Request::Commit
+            | Request::AwaitLock(_)
             | Request::FindReplyAddress(_)
             | Request::Fence => Ok(()),
         }

@@ -7,6 +7,7 @@
 
 mod failover;
 mod host;
+mod locks;
 mod publish;
 mod requests;
 mod transactions;
