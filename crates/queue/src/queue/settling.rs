@@ -5,6 +5,7 @@ use super::holdings::Holding;
 use super::{ConsumeError, Context, Queue};
 use crate::cause::Cause;
 use crate::mark::{Mark, Reason, State};
+use std::collections::BTreeSet;
 use warren_model::{ConsumerId, SessionId, Settlement, Subscription, Terms, planted};
 
 impl Queue {
@@ -221,7 +222,12 @@ impl Queue {
         if let Some(consumer) = self.consumers.get_mut(holder) {
             consumer.terms = terms;
         }
-        for &position in holds.iter().filter(|_| added.is_ok()) {
+        // A session names a message twice if a get gave it again after a link broke.
+        let mut named = BTreeSet::new();
+        for &position in holds
+            .iter()
+            .filter(|at| added.is_ok() && named.insert(**at))
+        {
             if let Some(holding) = before.remove(position)
                 && let Some(consumer) = self.consumers.get_mut(holder)
             {

@@ -79,6 +79,13 @@ fn a_new_leader_waits_for_consumers_and_flags_what_may_have_been_delivered() {
 }
 
 #[test]
+fn a_message_that_a_consumer_names_twice_is_not_lost_to_it() {
+    let mut rig = with_messages(1);
+    rig.consume(1, 1, 0);
+    assert!(rig.reattach(1, Some(1), &[1, 1]).is_empty());
+}
+
+#[test]
 fn a_node_that_never_answers_is_given_up() {
     let mut rig = with_messages(1);
     rig.elect();
