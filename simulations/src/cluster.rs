@@ -3,6 +3,7 @@
 use crate::certificates::Certificates;
 use crate::faults::Kind;
 use crate::network::HostNetwork;
+use crate::operator::Errand;
 use crate::options::{Options, node_name};
 use crate::oracle::Oracle;
 use crate::run::TICK;
@@ -81,7 +82,7 @@ enum End {
 }
 
 /// An order to a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Order {
     /// To stop in good order.
     Stop,
@@ -91,6 +92,8 @@ pub(crate) enum Order {
     Jump(Duration),
     /// To ask for so many replicas of each queue.
     Replicate(u32),
+    /// To act on a queue.
+    Operate(Errand),
 }
 
 impl Cluster {
@@ -347,6 +350,9 @@ impl Cluster {
                     Some(Order::Jump(by)) => tokio::time::advance(by).await,
                     Some(Order::Replicate(replicas)) => {
                         drop(tokio::spawn(replicate(looked_at.clone(), replicas)));
+                    }
+                    Some(Order::Operate(errand)) => {
+                        drop(tokio::spawn(errand.run(looked_at.clone())));
                     }
                     Some(Order::Move { shard, to }) => {
                         if let Some((shard, to)) = shard_and_node(&looked_at, shard, to) {

@@ -21,6 +21,7 @@ pub mod faults;
 pub mod invariants;
 mod message;
 mod network;
+mod operator;
 pub mod options;
 pub mod oracle;
 mod panics;

@@ -99,9 +99,13 @@ pub struct Options {
 }
 
 impl Options {
-    /// Whether it is one of the short runs.
-    pub(crate) fn is_brief(&self) -> bool {
-        self.seed >= BRIEF
+    /// How long a short run goes on once all is well again. Some rules of queues hold only in calm.
+    pub(crate) fn well(&self) -> Option<Duration> {
+        match self.seed {
+            RULES.. => Some(Duration::from_secs(9)),
+            BRIEF.. => Some(Duration::from_secs(3)),
+            ..BRIEF => None,
+        }
     }
 
     /// Nodes that there may be: those that found the cluster, and one that may join.
@@ -388,7 +392,7 @@ impl Options {
         Self {
             // A queue and its dead-letter queue are mostly led apart.
             shards: 3,
-            workloads: vec![Workload::Rules; 6],
+            workloads: vec![Workload::Rules; 8],
             ..Self::of_inspections(seed, Some(work.unwrap_or(Duration::from_secs(15))))
         }
     }

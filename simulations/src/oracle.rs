@@ -5,8 +5,8 @@
 //! ask how long ago the last one was.
 
 use crate::invariants::{
-    Declares, Digests, Exclusives, HashRing, Holds, Homes, Inspections, Levels, Messages, Moves,
-    SeenShard,
+    Breach, Calm, Declares, Digests, Exclusives, HashRing, Holds, Homes, Inspections, Levels,
+    Messages, Moves, Rules, SeenShard,
 };
 use crate::options::node_name;
 use crate::timeline::Timeline;
@@ -61,6 +61,7 @@ pub(crate) struct State {
     pub(crate) exclusives: Exclusives,
     pub(crate) holds: Holds,
     pub(crate) inspections: Inspections,
+    pub(crate) calm: Calm,
     moves: Moves,
     /// Nodes that have served a client since the last fault.
     served: BTreeSet<usize>,
@@ -120,6 +121,7 @@ impl Oracle {
             exclusives: Exclusives::default(),
             holds: Holds::default(),
             inspections: Inspections::default(),
+            calm: Calm::default(),
             moves: Moves::default(),
             served: BTreeSet::new(),
             drained: false,
@@ -178,6 +180,15 @@ impl Oracle {
     pub fn judge(&self, invariant: &'static str, verdict: Result<(), String>) {
         if let Err(what) = verdict {
             self.violated(invariant, what);
+        }
+    }
+
+    /// A queue has broken a rule. One that holds only in calm is judged a little later.
+    pub(crate) fn breached(&self, breach: Breach) {
+        let now = self.now();
+        match breach.calm_from {
+            Some(_) => self.state().calm.suspect(now, breach),
+            None => self.violated(Rules::NAME, breach.what),
         }
     }
 
@@ -317,6 +328,9 @@ impl Oracle {
             holds.check(now, |node, since| nodes[node].faulted >= since)
         };
         self.judge(Holds::NAME, verdict);
+        let disturbed = self.last_disturbed();
+        let verdict = self.state().calm.check(now, disturbed);
+        self.judge(Rules::NAME, verdict);
     }
 
     /// A process starts on a node. Returns how many have.
@@ -408,6 +422,7 @@ impl Oracle {
             let other = |shard: &u16| view.get(shard);
             agreed.retain(|shard, seen| other(shard) == Some(seen));
         }
+        self.state().calm.saw(now, &agreed);
         for (shard, seen) in agreed {
             let verdict = {
                 let mut state = self.state();

@@ -27,8 +27,6 @@ pub(crate) const TICK: Duration = Duration::from_millis(1);
 const FORMING: Duration = Duration::from_secs(20);
 /// How long clients go on after the last fault: until every node must serve again, and then in calm.
 const HEALING: Duration = Duration::from_secs(16);
-/// A short run goes on for so long once all is well again, instead.
-const WELL: Duration = Duration::from_secs(3);
 /// Every client ends within this time: a few operations, each within its deadline.
 const STOPPING: Duration = Duration::from_secs(120);
 /// Tables have come together and left-overs are gone within this time after the last client.
@@ -122,7 +120,7 @@ fn clients(
     oracle: &Oracle,
 ) -> Vec<LocalBoxFuture<'static, ()>> {
     let work = |(number, workload): (usize, &Workload)| {
-        let worker = Worker::new(options, number, oracle.clone());
+        let worker = Worker::new(options, number, cluster.clone(), oracle.clone());
         worker.run(*workload).boxed_local()
     };
     let probe = |node| probe::run(oracle.clone(), cluster.clone(), node).boxed_local();
@@ -247,8 +245,11 @@ impl<'a> Run<'a> {
                     );
                 }
             }
-            if self.options.is_brief() && led.is_some() && self.all_serve() {
-                end = end.min(self.sim.elapsed() + WELL);
+            if let Some(well) = self.options.well()
+                && led.is_some()
+                && self.all_serve()
+            {
+                end = end.min(self.sim.elapsed() + well);
             }
         }
         self.oracle.enter(Phase::Stopping);

@@ -22,8 +22,11 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 use turmoil::net::TcpStream;
-use warren_client::{Answer, Assembler, FRAME_MAX, Handshake, Login, request};
-use warren_protocol::{Method, OwnedTable, QueueDeclare, QueueUnbind, ShortStr, Table};
+use warren_client::{Answer, Assembler, CHANNEL, FRAME_MAX, Handshake, Login, request};
+use warren_protocol::{
+    BasicPublish, CLASS_BASIC, Method, Properties, QueueDeclare, QueueUnbind, ShortStr,
+    write_content,
+};
 
 pub use warren_client::Delivery as Incoming;
 
@@ -66,6 +69,10 @@ impl Failure {
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         !matches!(self, Self::ChannelClosed(..))
+    }
+
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self, Self::ChannelClosed(404, _))
     }
 }
 
@@ -273,6 +280,21 @@ impl Client {
         Ok(())
     }
 
+    /// Makes this channel transactional.
+    pub(crate) async fn transact(&mut self) -> Outcome<()> {
+        self.call(Method::TxSelect).await
+    }
+
+    /// Commits, or rolls back.
+    pub(crate) async fn end_transaction(&mut self, commits: bool) -> Outcome<()> {
+        self.call(if commits {
+            Method::TxCommit
+        } else {
+            Method::TxRollback
+        })
+        .await
+    }
+
     /// Publishes the next message.
     pub async fn publish(
         &mut self,
@@ -280,7 +302,7 @@ impl Client {
         key: &str,
         mandatory: bool,
     ) -> Outcome<MessageId> {
-        self.publish_with(exchange, key, mandatory, &OwnedTable::new())
+        self.publish_with(exchange, key, mandatory, Properties::default())
             .await
     }
 
@@ -292,13 +314,13 @@ impl Client {
         }
     }
 
-    /// Publishes the next message with headers.
+    /// Publishes the next message with properties. It is persistent in any case.
     pub(crate) async fn publish_with(
         &mut self,
         exchange: &str,
         key: &str,
         mandatory: bool,
-        headers: &OwnedTable,
+        mut properties: Properties<'_>,
     ) -> Outcome<MessageId> {
         let id = self.next_id();
         self.published += 1;
@@ -314,9 +336,23 @@ impl Client {
             self.tags += 1;
             self.unconfirmed.insert(self.tags, id);
         }
-        let headers = headers.to_bytes();
-        let headers = Table::parse(&headers).unwrap_or_default();
-        let bytes = request::publish(exchange, key, mandatory, headers, &id.body(), FRAME_MAX);
+        let mut bytes = request::frame(BasicPublish {
+            exchange: short(exchange),
+            routing_key: short(key),
+            mandatory,
+            immediate: false,
+        });
+        let mut list = Vec::new();
+        properties.delivery_mode = Some(2);
+        properties.encode(&mut list);
+        write_content(
+            &mut bytes,
+            CHANNEL,
+            FRAME_MAX,
+            CLASS_BASIC,
+            &list,
+            &id.body(),
+        );
         let since = self.oracle.now();
         let written = self.write(&bytes, Instant::now() + DEADLINE).await;
         self.checked("publish", since, written)?;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_client::{Answer, request};
-use warren_protocol::{BasicCancel, BasicGet, BasicReject};
+use warren_protocol::{BasicCancel, BasicConsume, BasicGet, BasicReject, OwnedTable, Table};
 
 /// A node knows so soon that a connection is over.
 const HEARD: Duration = Duration::from_secs(1);
@@ -24,13 +24,25 @@ const CONSUMER: &str = "it";
 impl Client {
     /// Consumes from a queue with so many messages unacknowledged at most (0: any number).
     pub async fn consume(&mut self, queue: &str, prefetch_count: u16) -> Outcome<()> {
-        self.consume_as(CONSUMER, queue, prefetch_count).await
+        self.consume_as(CONSUMER, queue, prefetch_count, &OwnedTable::new())
+            .await
     }
 
-    /// The same under a tag, for a client with more than one consumer.
-    pub async fn consume_as(&mut self, tag: &str, queue: &str, prefetch_count: u16) -> Outcome<()> {
+    /// The same under a tag, and with arguments.
+    pub async fn consume_as(
+        &mut self,
+        tag: &str,
+        queue: &str,
+        prefetch_count: u16,
+        arguments: &OwnedTable,
+    ) -> Outcome<()> {
         self.prefetch(prefetch_count).await?;
-        self.call(request::consume(queue, tag, false)).await
+        let arguments = arguments.to_bytes();
+        let consume = BasicConsume {
+            arguments: Table::parse(&arguments).unwrap_or_default(),
+            ..request::consume(queue, tag, false)
+        };
+        self.call(consume).await
     }
 
     /// Sets how many messages its next consumer may have unacknowledged. That this is answered shows that the connection lives.

@@ -72,6 +72,7 @@ impl Driver {
         oracle.disturbed(format_args!("{fault}"));
         self.on.push(fault);
         let until = sim.elapsed() + fault.lasts + AFTERMATH;
+        oracle.state().calm.stir(until);
         (0..cluster.hosts())
             .filter(|node| fault.touches(*node))
             .for_each(|node| oracle.node_faulted(node, until));

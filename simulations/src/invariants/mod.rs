@@ -4,6 +4,8 @@
 //! Further ones that need no state of their own: no client operation hangs and no client is cut off in calm ([`crate::client`]), and the cluster serves again soon
 //! after the last fault (`probe`); no simulated code panics and every node starts (`run`, `cluster`).
 
+mod calm;
+mod deadlines;
 mod declares;
 mod digests;
 mod exclusives;
@@ -21,6 +23,8 @@ mod patterns;
 mod rules;
 mod space;
 
+pub(crate) use calm::{Breach, Calm, Verdict};
+pub(crate) use deadlines::Deadline;
 pub use declares::{Declares, Fact};
 pub use digests::Digests;
 pub use exclusives::Exclusives;
@@ -37,6 +41,7 @@ pub(crate) use moves::Seen as SeenShard;
 pub use no_ack_losses::Stake;
 pub use patterns::matches;
 pub use rules::Rules;
+pub(crate) use rules::{Arrival, Limit, Order, Promise};
 pub use space::Space;
 
 /// Names of all invariants, and what they say.
@@ -75,7 +80,7 @@ pub const ALL: [(&str, &str); 21] = [
     ),
     (
         Rules::NAME,
-        "no message is lost on its way to a dead-letter queue, delivered after its death or before its time, or confirmed by a queue that refused it; one consumer is active",
+        "no message is lost on its way to a dead-letter queue, delivered after its death, before its time, out of order or beyond a limit; one consumer is active; in calm nothing is late or comes twice",
     ),
     (
         Leaders::NAME,

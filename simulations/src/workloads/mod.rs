@@ -16,6 +16,7 @@ mod topology;
 pub(crate) mod traffic;
 
 use crate::client::{Client, Cuts, Failure};
+use crate::cluster::Cluster;
 use crate::options::{Options, pick};
 use crate::oracle::Oracle;
 use rand::rngs::StdRng;
@@ -39,7 +40,7 @@ pub enum Workload {
     Contend,
     /// Asks about its own queues in use: counts, purges, conditional deletions.
     Inspect,
-    /// Tries the rules of queues: times, lengths, dead letters, a single active consumer.
+    /// Tries the rules of queues: times, lengths, dead letters, priorities, consumers, replies, tx.
     Rules,
 }
 
@@ -99,6 +100,7 @@ pub enum Take {
 /// One client.
 pub(crate) struct Worker {
     pub(crate) oracle: Oracle,
+    cluster: Cluster,
     pub(crate) host: String,
     pub(crate) rng: StdRng,
     nodes: usize,
@@ -118,10 +120,11 @@ pub(crate) fn host(client: usize) -> String {
 }
 
 impl Worker {
-    pub(crate) fn new(options: &Options, client: usize, oracle: Oracle) -> Self {
+    pub(crate) fn new(options: &Options, client: usize, cluster: Cluster, oracle: Oracle) -> Self {
         let rng = StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(40));
         Self {
             oracle,
+            cluster,
             host: host(client),
             rng,
             nodes: options.nodes,
