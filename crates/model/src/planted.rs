@@ -67,6 +67,20 @@ bugs! {
     ExpiresEarly "expires-early" "a message expires after half of its time",
     DelaysForgotten "delays-forgotten" "a new leader delivers delayed messages at once",
     RefusalsForgotten "refusals-forgotten" "a publish that a full queue has refused is confirmed when it comes again",
+    ExpiresLate "expires-late" "a message expires after twice its time",
+    PrioritiesForgotten "priorities-forgotten" "a new leader lines messages up without their priorities",
+    PauseForgotten "pause-forgotten" "a new leader delivers from a paused queue",
+    ParkedDropped "parked-dropped" "a dead letter without a target is dropped",
+    BytesUncounted "bytes-uncounted" "a publish's own bytes do not count for the limit that would refuse it",
+    PassedOnRefused "passed-on-refused" "a full queue refuses a dead letter that it passes on, so each try leaves a copy",
+    DeadLettersReordered "dead-letters-reordered" "dead letters that wait together are sent last first",
+    UsesForgotten "uses-forgotten" "a get or a declare does not put off a queue's expiry",
+    UnusedKept "unused-kept" "an unused queue does not expire",
+    ConsumersUnranked "consumers-unranked" "consumers take turns whatever their priorities",
+    TimeoutsIgnored "timeouts-ignored" "a consumer does not time out",
+    RetriesAtOnce "retries-at-once" "a message that came back does not pause",
+    RollbackIgnored "rollback-ignored" "publishes that were rolled back go with the next commit",
+    RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -11,7 +11,9 @@ use crate::mark::Reason;
 use bytes::Bytes;
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_model::{ConsumerId, QueueId, SessionId, Settlement, ShardId, Subscription, Terms};
+use warren_model::{
+    ConsumerId, QueueId, SessionId, Settlement, ShardId, Subscription, Terms, planted,
+};
 
 /// From a session to a queue owner's lane. Everything a session sends to one lane arrives in order.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
@@ -183,6 +185,9 @@ pub struct Age {
 impl Ask {
     /// Whether it keeps a queue from expiring.
     pub fn is_use(&self) -> bool {
+        if planted!(UsesForgotten) {
+            return false;
+        }
         matches!(
             self,
             Ask::Count

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use warren_model::head::Flags;
 use warren_model::message::Message;
 use warren_model::rules::Strategy;
-use warren_model::{QueueId, QueueRef};
+use warren_model::{QueueId, QueueRef, planted};
 use warren_protocol::Properties;
 use warren_queue::death::Death;
 use warren_queue::leader::{DeadLetters, Definition};
@@ -165,10 +165,13 @@ impl Task {
             && let Some(DeadLetters {
                 queue,
                 definition,
-                letters,
+                mut letters,
             }) = self.unrouted.pop_front()
         {
             let time_s = (node.settings().wall_clock_ms)() / 1000;
+            if planted!(DeadLettersReordered) {
+                letters.reverse();
+            }
             for letter in letters {
                 let routed = self.route(
                     &node.metadata().table().read(),

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use warren_model::{Level, NodeId, Refusal};
+use warren_model::{Level, NodeId, Refusal, planted};
 use warren_session::REPLY_TO;
 use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
 
@@ -189,6 +189,9 @@ pub(crate) fn is_marked(frame: &Frame) -> bool {
 /// A peer's [`send`].
 pub(crate) fn receive(node: &Arc<Node>, frame: &Frame) -> Result<(), Malformed> {
     hand_over(node, Head::decode(&frame.head)?, &frame.bulk);
+    if planted!(RepliesDoubled) {
+        hand_over(node, Head::decode(&frame.head)?, &frame.bulk);
+    }
     Ok(())
 }
 

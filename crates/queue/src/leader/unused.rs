@@ -8,7 +8,7 @@
 use super::proposals::Due;
 use super::{Leader, Purpose, Turn};
 use crate::mark::after;
-use warren_model::{Level, QueueId};
+use warren_model::{Level, QueueId, planted};
 
 /// How soon an expired queue looks again whether its rules are known to be the newest.
 const STALE_RULES_PAUSE_MS: u64 = 500;
@@ -82,7 +82,7 @@ impl Leader {
         let has_work = served.queue.dying() > 0 || served.queue.is_busy();
         let is_used =
             served.has_consumers() || served.unused.is_renewing || !served.waiting.is_empty();
-        if !delivers || has_work || is_used || served.deletions > 0 {
+        if !delivers || has_work || is_used || served.deletions > 0 || planted!(UnusedKept) {
             return None;
         }
         if now_ms < end_ms {

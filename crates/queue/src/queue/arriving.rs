@@ -7,6 +7,7 @@ use super::{Context, Queue, Record, Seen, Service};
 use crate::mark::{Mark, Reason};
 use bytes::Bytes;
 use warren_model::head::{Flags, Head};
+use warren_model::planted;
 use warren_model::rules::{Overflow, Strategy};
 
 /// A queue's answer to a publish.
@@ -39,7 +40,8 @@ impl Queue {
             return Admission::Taken;
         }
         let bytes = u64::from(Head::of(record).body_bytes);
-        if self.has_room(record.len() as u32, bytes) {
+        let counted = if planted!(BytesUncounted) { 0 } else { bytes };
+        if self.has_room(record.len() as u32, counted) {
             self.promise(bytes);
             return Admission::Taken;
         }
@@ -52,7 +54,7 @@ impl Queue {
             replicated.doomed.insert(position);
             self.die(position, Reason::Maxlen, true);
         }
-        if Flags::of(record).has(Flags::DEAD_LETTER) {
+        if Flags::of(record).has(Flags::DEAD_LETTER) && !planted!(PassedOnRefused) {
             Admission::PassedOn
         } else {
             Admission::Doomed

@@ -357,7 +357,8 @@ impl Consumers {
     /// Puts a consumer behind those of its priority.
     #[inline]
     fn line_up(&mut self, priority: i32, index: u32) {
-        if self.able.back().is_none_or(|(last, _)| *last >= priority) {
+        if self.able.back().is_none_or(|(last, _)| *last >= priority) || planted!(ConsumersUnranked)
+        {
             return self.able.push_back((priority, index));
         }
         let at = self.able.partition_point(|(other, _)| *other >= priority);

@@ -228,7 +228,7 @@ impl Queue {
     /// A dying message has nowhere to go.
     fn bury(&mut self, position: u64, reason: Reason, parks: bool, since_ms: u64) {
         self.dead().dying -= 1;
-        if !parks {
+        if !parks || planted!(ParkedDropped) {
             return self.drop_dead(position, Cause::Unroutable);
         }
         self.put_away(position);

@@ -38,7 +38,7 @@ fn timeout_ms(terms: &Terms, rules: &Rules) -> Option<u64> {
     terms
         .timeout_ms
         .or(rules.consumer_timeout_ms)
-        .filter(|_| !terms.no_ack)
+        .filter(|_| !terms.no_ack && !planted!(TimeoutsIgnored))
 }
 
 impl Expiry {
@@ -79,6 +79,7 @@ impl Queue {
         {
             NEVER => NEVER,
             ttl_ms if planted!(ExpiresEarly) => after(self.waiting_since_ms(seen), ttl_ms / 2),
+            ttl_ms if planted!(ExpiresLate) => after(self.waiting_since_ms(seen), ttl_ms * 2),
             ttl_ms => after(self.waiting_since_ms(seen), ttl_ms),
         }
     }

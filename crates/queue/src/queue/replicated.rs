@@ -53,7 +53,7 @@ impl Queue {
         };
         let mut queue = Self {
             service: Service::Suspended,
-            paused: index.is_paused(),
+            paused: index.is_paused() && !planted!(PauseForgotten),
             next: index.next(),
             tended_to: index.next(),
             replicated: Some(replicated),
@@ -64,7 +64,7 @@ impl Queue {
         let mut marks = index.marks().keys().copied().peekable();
         for extent in index.extents_from(0) {
             extent.each_run(|mut run, property| {
-                let rank = queue.priority(property);
+                let rank = queue.priority(property.filter(|_| !planted!(PrioritiesForgotten)));
                 while !run.is_empty() {
                     let until = marks.next_if(|marked| *marked < run.end).unwrap_or(run.end);
                     if run.start < until {

@@ -90,7 +90,9 @@ impl Queue {
         {
             return self.die(position, Reason::DeliveryLimit, context.rules_are_current());
         }
-        if let Some(pause_ms) = self.pause_ms(&mark, cause) {
+        if let Some(pause_ms) = self.pause_ms(&mark, cause)
+            && !planted!(RetriesAtOnce)
+        {
             let mark = mark.delayed(context.now_ms(), pause_ms);
             self.log_mark(position, mark, cause);
             return self.delay(position, mark, holding.body_bytes);

@@ -5,7 +5,7 @@
 use crate::sessions::connection::Inbox;
 use crate::sessions::publisher::{Publisher, Staged, Tag};
 use std::collections::BTreeMap;
-use warren_model::Refusal;
+use warren_model::{Refusal, planted};
 use warren_session::Reply;
 
 /// The series of commits' tags, whose sequence is the request's id. No channel has this number.
@@ -33,7 +33,9 @@ impl Transactions {
     }
 
     pub(super) fn roll_back(&mut self, channel: u16) {
-        self.uncommitted.remove(&channel);
+        if !planted!(RollbackIgnored) {
+            self.uncommitted.remove(&channel);
+        }
     }
 
     pub(super) fn commit(&mut self, channel: u16, id: u64) {

@@ -30,6 +30,17 @@ fn each_planted_bug_fails_a_test() {
         RequeueAtTail,
         StaleLeaderDelivers,
         DeliveredToIgnored,
+        ExpiresLate,
+        PrioritiesForgotten,
+        PauseForgotten,
+        ParkedDropped,
+        BytesUncounted,
+        PassedOnRefused,
+        UsesForgotten,
+        UnusedKept,
+        ConsumersUnranked,
+        TimeoutsIgnored,
+        RetriesAtOnce,
     ];
     missed.retain(|bug| {
         let mut tests = Command::new(std::env::current_exe().unwrap());
