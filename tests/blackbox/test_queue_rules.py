@@ -280,3 +280,15 @@ def test_delays_in_any_order_cost_few_reads_and_no_message(tmp_path):
         eventually(lambda: ch.exists("q").message_count == count, 60, "all are ready")
         read = int(Path(f"/proc/{cluster.nodes[0].process.pid}/io").read_text().split()[1])
         assert read < 40 * count * 1024
+
+
+def test_a_retry_that_finds_its_queue_full_is_parked_and_not_dropped(nodes):
+    def to(queue):
+        return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
+
+    ch = declared(nodes, {"x-max-length": 1, "x-overflow": "reject-publish-dlx", **to("retry")})
+    ch.queue_declare("retry", arguments={"x-message-ttl": 0, **to("q")})
+    publish(ch, b"fills it")
+    ch.publish("", "retry", b"again")
+    [parked] = eventually(lambda: nodes.api().get("queues", nodes.vhost, "q", "parked"), PATIENCE_S, "it is parked")
+    assert (parked["payload"], parked["reason"]) == ("again", "maxlen")

@@ -322,6 +322,7 @@ impl Session {
                     Flow::Stall | Flow::Hold => Step::Wait,
                 }
             }
+            Phase::Running if self.would_overtake(&frame) => Step::Wait,
             Phase::Closing => {
                 self.frame_while_closing(&frame);
                 Step::Consumed(len)
@@ -497,6 +498,18 @@ impl Session {
         if let Some(channel) = self.channels.get_mut(number) {
             channel.backlog = backlog;
         }
+    }
+
+    /// Whether this is a connection.close that would drop frames behind a request without an
+    /// answer, such as a declare with nowait: its client cannot know that they wait.
+    fn would_overtake(&self, frame: &RawFrame<'_>) -> bool {
+        let waits = |c: &Channel| !c.backlog.is_empty() && c.pending.iter().any(|p| p.no_wait);
+        frame.kind == FrameKind::Method
+            && matches!(
+                Method::decode(frame.payload),
+                Ok(Method::ConnectionClose(_))
+            )
+            && self.channels.iter().any(waits)
     }
 
     /// Channels with frames that wait; their confirms and replies will set them going, or [`Session::resume`].

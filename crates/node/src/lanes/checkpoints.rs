@@ -15,7 +15,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use warren_model::planted;
-use warren_model::{NodeId, ShardId};
+use warren_model::{NodeId, QueueId, ShardId};
 use warren_storage::{Place, Scan, Space, StateStore, StorageError, Write};
 
 /// A replica that is behind may hold up so many times what a log may have.
@@ -294,9 +294,11 @@ impl Hosted {
         let (mut state, mut messages) = (Vec::new(), Vec::new());
         for id in self.state.take_dropped() {
             state.push(state_keys::delete_queue(shard, generation, id));
-            if self.stored.remove(&id).is_some() {
-                stored_messages::delete((shard, generation, id), 0..u64::MAX, &mut messages);
-            }
+        }
+        // A view that is being sent may have the queue still.
+        let is_dropped = |id: &QueueId, _: &mut _| may_delete && self.state.queue(*id).is_none();
+        for (id, _) in self.stored.extract_if(.., is_dropped) {
+            stored_messages::delete((shard, generation, id), 0..u64::MAX, &mut messages);
         }
         let applied = self.state.applied();
         for (id, index) in self.state.queues_mut() {

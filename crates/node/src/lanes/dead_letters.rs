@@ -18,11 +18,12 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use warren_model::head::Flags;
 use warren_model::message::Message;
-use warren_model::rules::Strategy;
+use warren_model::rules::{Overflow, Strategy};
 use warren_model::{QueueId, QueueRef, planted};
 use warren_protocol::Properties;
 use warren_queue::death::Death;
 use warren_queue::leader::{DeadLetters, Definition};
+use warren_queue::mark::Reason;
 use warren_queue::{DeadLetter, Fate};
 use warren_routing::{Publish, Route, Table};
 
@@ -229,7 +230,16 @@ impl Task {
             self.route.queues.retain(|target| Some(target.id) != barred);
         }
         if self.route.queues.is_empty() {
-            return Err(Fate::Dropped);
+            // A letter that this full queue has passed on was on its way back from a retry, and
+            // goes round in no circle of its own.
+            let is_passed_on = dead.reason == Reason::Maxlen
+                && from.rules.overflow == Overflow::RejectPublishDlx
+                && Flags::of(&dead.record).has(Flags::DEAD_LETTER);
+            return Err(if is_passed_on {
+                Fate::Unroutable
+            } else {
+                Fate::Dropped
+            });
         }
         Ok((letter.record.into(), letter.keys))
     }

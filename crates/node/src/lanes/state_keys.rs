@@ -300,7 +300,7 @@ pub(crate) fn load(
     let stored = queues
         .iter()
         .filter(|(_, index)| index.has_stored())
-        .map(|(id, index)| (*id, Occupied::before(index.next())))
+        .map(|(id, _)| (*id, Occupied::anywhere()))
         .collect();
     if planted!(IndexesNotRestored) {
         queues.clear();

@@ -32,10 +32,10 @@ pub(crate) struct Occupied {
 }
 
 impl Occupied {
-    /// Any position before `end`, for all that a node knows at its start.
-    pub(super) fn before(end: u64) -> Self {
+    /// Any position: an earlier process may have moved messages that no checkpoint tells of.
+    pub(super) fn anywhere() -> Self {
         let mut occupied = Self::default();
-        occupied.add(0..end);
+        occupied.add(0..u64::MAX);
         occupied
     }
 
@@ -112,14 +112,8 @@ pub(super) fn move_to_store(
 ) -> Result<u64, StorageError> {
     let mut by_entry: BTreeMap<u64, Vec<(QueueId, &Extent)>> = BTreeMap::new();
     for (queue, index) in hosted.state.queues() {
-        for extent in index.extents_from(0) {
-            match extent.location {
-                Location::Entry { index, .. } if index > through => break,
-                Location::Entry { index, .. } => {
-                    by_entry.entry(index).or_default().push((queue, extent));
-                }
-                Location::Stored => {}
-            }
+        for (entry, extent) in index.in_log(through) {
+            by_entry.entry(entry).or_default().push((queue, extent));
         }
     }
     let store = node.storage().state();
@@ -128,7 +122,10 @@ pub(super) fn move_to_store(
         let payload = read_entry(node, shard, entry)?;
         entry_bytes += payload.len() as u64;
         for (queue, extent) in extents {
-            hosted.stored.entry(queue).or_default().add(extent.span());
+            let occupied = hosted.stored.entry(queue);
+            occupied
+                .or_insert_with(Occupied::anywhere)
+                .add(extent.span());
             for (position, record) in records_of(extent, &payload) {
                 let key = state_keys::message_key(shard, hosted.generation, queue, position);
                 gathered += record.len();
@@ -202,8 +199,8 @@ mod tests {
         for _ in 0..3 {
             index.arrive(4000, 4000, Location::Stored);
         }
-        let mut occupied = Occupied::before(index.next());
-        assert_eq!(gone(&mut occupied, &index), [(0, 1)]);
+        let mut occupied = Occupied::anywhere();
+        assert_eq!(gone(&mut occupied, &index), [(0, 1), (12_001, u64::MAX)]);
         index.remove(2, 2000);
         assert_eq!(gone(&mut occupied, &index), [], "not worth it yet");
         index.remove(2, 8099);

@@ -129,13 +129,7 @@ impl Index {
 
     /// Oldest entry of the log that a message lies in.
     pub fn oldest_entry(&self) -> Option<u64> {
-        self.extents
-            .iter()
-            .filter(|e| e.live > 0)
-            .find_map(|e| match e.location {
-                Location::Entry { index, .. } => Some(index),
-                Location::Stored => None,
-            })
+        self.in_log(u64::MAX).next().map(|(entry, _)| entry)
     }
 
     /// Whether it has changed since this was last asked.
@@ -284,24 +278,25 @@ impl Index {
         self.extents_from(position).map(live).sum()
     }
 
-    /// Messages of entries up to `index` lie in the state store from now on. Returns their extents as they were.
-    pub fn moved_to_store(&mut self, through: u64) -> Vec<Extent> {
-        let mut moved = Vec::new();
-        for extent in self.extents.iter_mut().filter(|e| e.live > 0) {
-            match extent.location {
-                Location::Entry { index, .. } if index <= through => {
-                    moved.push(extent.clone());
-                    extent.location = Location::Stored;
-                }
-                Location::Entry { .. } => break,
-                Location::Stored => {}
-            }
+    /// The extents that lie in entries up to `through`, each with its entry.
+    pub fn in_log(&self, through: u64) -> impl Iterator<Item = (u64, &Extent)> {
+        let located = self.extents_from(0).filter_map(|e| match e.location {
+            Location::Entry { index, .. } => Some((index, e)),
+            Location::Stored => None,
+        });
+        located.take_while(move |(entry, _)| *entry <= through)
+    }
+
+    /// The messages of [`Index::in_log`] lie in the state store from now on.
+    pub fn moved_to_store(&mut self, through: u64) {
+        let Some(end) = self.in_log(through).last().map(|(_, last)| last.end()) else {
+            return;
+        };
+        for extent in self.extents.iter_mut().take_while(|e| e.first < end) {
+            extent.location = Location::Stored;
         }
-        if !moved.is_empty() {
-            self.dirty = true;
-            self.merge_stored();
-        }
-        moved
+        self.dirty = true;
+        self.merge_stored();
     }
 
     /// Makes neighbouring extents in the store one: a long queue that was published message by message has no extent for each.
@@ -444,7 +439,8 @@ mod tests {
             index.arrive(1, 10, at(entry));
         }
         index.remove(50_000, 7);
-        assert_eq!(index.moved_to_store(99_990).len(), 99_990 - 7);
+        assert_eq!(index.in_log(99_990).count(), 99_990 - 7);
+        index.moved_to_store(99_990);
         assert!(index.extents.len() < 50, "{}", index.extents.len());
         assert_eq!((index.live(), index.bytes()), (99_993, 999_930));
         assert!(index.find(49_999).is_some() && index.find(50_003).is_none());

@@ -163,7 +163,7 @@ impl Queue {
     /// Returns the next deadline.
     fn expire_anywhere(&mut self, context: &mut impl Context) -> u64 {
         let now_ms = context.now_ms();
-        self.read_deadlines(context);
+        self.reading_aside(|queue| queue.read_deadlines(context));
         while let Some(&Reverse((deadline_ms, position))) = self.expiry.deadlines.peek()
             && deadline_ms <= now_ms
             && self.step()
@@ -191,8 +191,8 @@ impl Queue {
         next.map_or(NEVER, |Reverse((deadline_ms, _))| *deadline_ms)
     }
 
-    /// Gathers some more deadlines. It takes none of the queue's steps, since gets would wait for
-    /// those, and a delivery looks at its own message's deadline anyway.
+    /// Gathers some more deadlines. It takes none of the queue's steps or reads, since gets would
+    /// wait for those, and a delivery looks at its own message's deadline anyway.
     fn read_deadlines(&mut self, context: &mut impl Context) {
         for _ in 0..STEPS_MAX {
             let may_read = self.may_read();
@@ -221,6 +221,13 @@ impl Queue {
         self.put_away(position);
     }
 
+    /// A message, given by the end of its delay and its position, is delayed no longer.
+    pub(super) fn undelay(&mut self, key: (u64, u64), body_bytes: u32) {
+        self.delayed.remove(&key);
+        let left = self.delayed_bytes.saturating_sub(body_bytes.into());
+        self.delayed_bytes = if self.delayed.is_empty() { 0 } else { left };
+    }
+
     /// Makes messages ready whose delay is over.
     pub(super) fn end_delays(&mut self, context: &mut impl Context) {
         let now_ms = context.now_ms();
@@ -228,16 +235,13 @@ impl Queue {
             && due_ms <= now_ms
             && self.step()
         {
-            self.delayed.pop_first();
             let mark = self.marks.get(&position).copied().unwrap_or_default();
             let Some(seen) = self.see(position, context) else {
+                self.delayed.pop_first();
                 self.delay(position, mark.delayed(now_ms, UNREADABLE_PAUSE_MS), 0);
                 continue;
             };
-            let left = self
-                .delayed_bytes
-                .saturating_sub(seen.head.body_bytes.into());
-            self.delayed_bytes = if self.delayed.is_empty() { 0 } else { left };
+            self.undelay((due_ms, position), seen.head.body_bytes);
             // With a time to live of 0 this is its one chance, as its arrival is for others.
             if self.deadline_ms(&seen) == due_ms
                 && mark.returns == 0

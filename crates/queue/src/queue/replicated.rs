@@ -153,6 +153,15 @@ impl Queue {
         (self.replicated.as_ref()).is_none_or(|r| r.wasted_bytes < WASTED_BYTES_MAX)
     }
 
+    /// Does something whose reads leave those of the rest of the turn as they were.
+    pub(super) fn reading_aside(&mut self, act: impl FnOnce(&mut Self)) {
+        let before = self.replicated.as_ref().map_or(0, |r| r.wasted_bytes);
+        act(self);
+        if let Some(replicated) = &mut self.replicated {
+            replicated.wasted_bytes = before;
+        }
+    }
+
     /// Whether the record of a message that arrives now stays in memory.
     #[inline]
     pub(super) fn keeps_arrivals(&mut self) -> bool {

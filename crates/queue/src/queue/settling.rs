@@ -70,9 +70,9 @@ impl Queue {
             return false;
         };
         match delayed {
-            Some(key) => self.delayed.remove(&key),
-            None => self.take_ready(&seen),
-        };
+            Some(key) => self.undelay(key, seen.head.body_bytes),
+            None => drop(self.take_ready(&seen)),
+        }
         self.hold(holder, &seen, context.now_ms());
         true
     }

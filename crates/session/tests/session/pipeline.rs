@@ -403,6 +403,28 @@ fn a_declare_renews_a_queue_that_expires_or_makes_it_anew() {
 }
 
 #[test]
+fn a_close_waits_for_a_publish_behind_a_declare_with_nowait() {
+    let mut peer = Peer::open();
+    peer.method(
+        1,
+        QueueDeclare {
+            no_wait: true,
+            ..declare("new")
+        },
+    );
+    peer.send(&publish(1, "", "new", false, b"m"));
+    peer.method(0, wire::ConnectionClose::default());
+    peer.answer_all();
+    assert!(
+        peer.host
+            .calls
+            .iter()
+            .any(|call| matches!(call, Call::Publish { .. }))
+    );
+    peer.expect(&[M(0, Method::ConnectionCloseOk)]);
+}
+
+#[test]
 fn declares_of_what_is_there() {
     let mut peer = Peer::open();
     for (declare, request) in [

@@ -280,11 +280,12 @@ impl Rig {
     }
 
     pub(super) fn move_to_store(&mut self) {
-        for extent in self
-            .state
-            .queues_mut()
-            .flat_map(|(_, index)| index.moved_to_store(u64::MAX))
-        {
+        let mut moved = Vec::new();
+        for (_, index) in self.state.queues_mut() {
+            moved.extend(index.in_log(u64::MAX).map(|(_, extent)| extent.clone()));
+            index.moved_to_store(u64::MAX);
+        }
+        for extent in moved {
             let Location::Entry {
                 index,
                 items_at,

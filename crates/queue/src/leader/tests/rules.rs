@@ -473,3 +473,19 @@ fn returns_that_do_not_pause_do_not_lengthen_the_next_pause() {
     };
     assert_eq!([retry.pause_ms(1, 6), retry.pause_ms(2, 7)], [100, 200]);
 }
+
+#[test]
+fn a_delayed_message_that_is_held_takes_no_room_under_the_next_leader() {
+    let mut rig = Rig::replicated(Rules {
+        bytes_max: Some(3),
+        overflow: Overflow::RejectPublish,
+        ..Rules::default()
+    });
+    rig.publish([plain(111).with("x-delay", 100)]);
+    rig.pass(101);
+    let got = rig.get().unwrap();
+    rig.elect();
+    rig.reattach(got.consumer, None, &[got.position]);
+    rig.gathered();
+    assert_eq!(rig.publish([plain(222)]), Some(vec![]));
+}
