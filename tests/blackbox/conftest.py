@@ -8,6 +8,7 @@ and again, each node in its turn (see `restarts`). Not fit are those marked slow
 
 `--part` runs a part of the tests: most wait more than they work, so that `cargo xtask test` runs those that spread operations over the shared cluster, those that send all
 to one node of another such cluster, those about administration, others that start clusters of their own, and those marked `waiting` side by side. Those marked `alone` would fail for each other's load: they come after.
+Those marked `timed` are a step of their own, beside which not even the simulator runs.
 """
 
 from __future__ import annotations
@@ -34,12 +35,13 @@ _restarted = pytest.StashKey[int]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--restarts", action="store_true", help="restart nodes one after the other while the tests that are fit for it run")
-    parser.addoption("--part", choices=["shared", "one", "own", "admin", "waiting", "alone"], help="only the tests of this part")
+    parser.addoption("--part", choices=["shared", "one", "own", "admin", "waiting", "alone", "timed"], help="only the tests of this part")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "calm(reason): not fit for nodes that are restarted meanwhile")
     config.addinivalue_line("markers", "alone(reason): not fit for other tests' load beside it")
+    config.addinivalue_line("markers", "timed(reason): not even fit for work of the lowest priority beside it")
     config.addinivalue_line("markers", "waiting(reason): has a cluster of its own, and leaves it alone for minutes")
 
 
@@ -60,7 +62,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def part_of(item: pytest.Item) -> str:
     """The part that a test belongs to."""
-    marked = [part for part in ("alone", "waiting") if item.get_closest_marker(part)]
+    marked = [part for part in ("alone", "timed", "waiting") if item.get_closest_marker(part)]
     if marked:
         return marked[0]
     if "target" in item.fixturenames:

@@ -172,7 +172,7 @@ def test_a_new_leader_knows_its_consumers_before_it_answers(nodes, target, how):
     nodes.start(1)
 
 
-@pytest.mark.alone("it bounds the longest silence of publishers at full load")
+@pytest.mark.timed("it bounds the longest silence of publishers at full load")
 @pytest.mark.parametrize("how", ["kill", "stop"])
 def test_a_publisher_sees_neither_duplicate_nor_reorder(nodes, target, how):
     """Publishers and a consumer at living nodes while the leader goes and comes back, twice: no nack, no loss, no duplicate, order kept."""

@@ -19,7 +19,7 @@ RATE = int(os.environ.get("WARREN_A35_RATE", "1000"))
 OTHERS = 50
 EXPORTED_BINDINGS, EXPORTED_QUEUES = 100_000, 100
 
-pytestmark = pytest.mark.alone("it bounds the latency of confirms at full load")
+pytestmark = pytest.mark.timed("it bounds the latency of confirms at full load")
 
 
 def scaled(target, count, part):

@@ -105,7 +105,7 @@ def test_hashes_of_warrenctl_and_of_exports(user):
     assert answer.status == 400 and "costs too much" in answer.json["reason"]
 
 
-@pytest.mark.alone("it bounds the latency of confirms while passwords are hashed")
+@pytest.mark.timed("it bounds the latency of confirms while passwords are hashed")
 def test_a_burst_of_logins_does_not_stall_the_node(user):
     node = user[1]
     channel = node.connect().channel()

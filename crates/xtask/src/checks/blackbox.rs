@@ -69,9 +69,9 @@ pub fn pytest(repository: &Repository, python: &Path, tests: &str) -> Command {
     pytest
 }
 
-/// Runs all tests, which wait most of the time: those of the shared cluster beside those that start
-/// others, and then those that want the machine for themselves. Which test belongs where,
-/// `tests/blackbox/conftest.py` knows.
+/// Runs all but the timed tests. They wait most of the time: those of the shared cluster run beside
+/// those that start others, and then come those that want the machine for themselves.
+/// `tests/blackbox/conftest.py` knows each test's part.
 fn all(repository: &Repository, pytest: impl Fn() -> Command) -> Result<()> {
     let part = |name: &str| {
         let mut pytest = pytest();

@@ -79,7 +79,9 @@ enum Step {
     Simulate,
     /// `cargo xtask cluster` with all that it can do, and a server without a configuration.
     Cluster,
-    /// Real clients against real processes.
+    /// The black-box tests that bound latencies under load.
+    Timed,
+    /// All other tests of real clients against real processes.
     Blackbox,
     /// Three real processes under load, kills, stops, partitions and restarts, and every message accounted for.
     Crash,
@@ -99,8 +101,9 @@ const QUICK: [Step; 6] = [
     Step::Clippy,
     Step::Pure,
 ];
-/// Cargo lets one build at a time into a folder, so these end before anything runs side by side.
-const PREPARING: [Step; 2] = [Step::Released, Step::Programs];
+/// These end before anything runs side by side. Cargo lets one build at a time into a folder, and
+/// even work of the lowest priority triples latencies where processors share a core.
+const PREPARING: [Step; 3] = [Step::Released, Step::Programs, Step::Timed];
 /// Tests of real processes, which wait most of the time.
 const WAITING: [Step; 3] = [Step::Blackbox, Step::Cluster, Step::Crash];
 /// These run beside them, on the processor time that they leave.
@@ -140,6 +143,7 @@ impl Step {
             }
             Self::Simulate => simulations::fixed(repository, limit),
             Self::Cluster => cluster::check(repository),
+            Self::Timed => blackbox::run(repository, &["--part", "timed"].map(String::from)),
             Self::Blackbox => blackbox::run(repository, &arguments.pytest),
             Self::Crash => crash::run(repository, &arguments.crash),
             Self::CrashFinds => crash::finds_a_planted_bug(repository),
