@@ -343,8 +343,11 @@ impl Node {
     /// Runs something that blocks on the disk where it holds up nobody.
     pub(crate) fn in_background(&self, work: impl FnOnce() + Send + 'static) {
         if self.config.seed.is_some() {
-            // In simulation everything is on one thread.
-            work();
+            // In simulation everything is on one thread. Other things happen meanwhile all the same.
+            drop(self.work.spawn(async {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                work();
+            }));
         } else {
             drop(self.work.spawn_blocking(work));
         }

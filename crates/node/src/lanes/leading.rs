@@ -30,6 +30,9 @@ impl Lane {
             ShardMessage::Reattached { node, term } => {
                 self.lead_in(realm, term, |leader, turn| leader.reattached(node, turn));
             }
+            ShardMessage::Contents { term, contents } => {
+                self.lead_in(realm, term, |leader, turn| leader.take_in(&contents, turn));
+            }
             ShardMessage::HandingOver(done) => {
                 if let Some(led) = self.led.get_mut(&realm) {
                     led.hand_overs.push(done);
@@ -79,7 +82,8 @@ impl Lane {
                 self.follow(shard);
                 return node.stop_shard(shard);
             }
-            hosted.applied_entry(entry.index, &entry.payload);
+            let log_bytes_max = node.settings().logs.log_bytes_max;
+            hosted.applied_entry(entry.index, &entry.payload, log_bytes_max);
             self.lead(realm, |leader, turn| {
                 if let Some(took) = leader.applied((entry.term, &entry.payload), &effects, turn) {
                     node.counters().commits.shards.add(took);

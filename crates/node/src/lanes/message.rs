@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use warren_consensus::{Committed, Leadership};
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
 use warren_queue::Fate;
+use warren_queue::leader::Contents;
 use warren_storage::{Scan, StorageError};
 
 pub(crate) enum LaneMessage {
@@ -56,6 +57,11 @@ pub(crate) enum ShardMessage {
     Reattached {
         node: NodeId,
         term: u64,
+    },
+    /// The read that the leader of this term has wanted is done.
+    Contents {
+        term: u64,
+        contents: Contents,
     },
     /// Keep the state.
     Checkpoint(Bytes, oneshot::Sender<Result<(), StorageError>>),

@@ -4,8 +4,8 @@
 //! each of its shards that this node leads. A turn takes the messages that have come, gives each to
 //! its leader, and carries out what they ask for. Then the lane sleeps until the next message, or
 //! the moment that a leader has named.
-//! Invariant: a turn waits for no other task or node; it may read stored records, and write a
-//! checkpoint without syncing it. A message about a queue that the table does not have yet is put
+//! Invariant: a turn waits for no other task or node, and no queue's records are read in it
+//! ([`reads`]). It may move messages to the store and write a checkpoint, unsynced. A message about a queue that the table does not have yet is put
 //! aside ([`early`]); any other queue that the table lacks is deleted.
 
 mod checkpoints;
@@ -15,6 +15,7 @@ mod early;
 mod from_group;
 mod leading;
 mod message;
+mod reads;
 mod replica;
 pub(crate) mod state_keys;
 mod stored_messages;
@@ -322,6 +323,11 @@ impl Lane {
         for deletion in std::mem::take(&mut self.out.deletions) {
             self.propose_deletion(realm, term, deletion);
         }
+        if !self.out.unreadable.is_empty() {
+            let (shard, lost) = (realm.shard(), std::mem::take(&mut self.out.unreadable));
+            let (shard, first, count) = (shard.map(|shard| shard.0), lost.first(), lost.len());
+            tracing::error!(shard, ?first, count, "messages are missing on the disk");
+        }
         if let (Some(shard), bytes @ 1..) =
             (realm.shard(), std::mem::take(&mut self.out.wasted_bytes))
         {
@@ -346,9 +352,11 @@ impl Lane {
     fn end_turn(&mut self) -> Option<Duration> {
         let (node, mut next, mut bytes) = (self.node.clone(), None, 0);
         for realm in self.realms() {
+            let mut wanted = None;
             self.lead(realm, |leader, turn| {
                 next = leader.end_turn(turn).into_iter().chain(next).min();
                 bytes += leader.memory_bytes();
+                wanted = leader.next_read(turn).map(|read| (leader.term(), read));
                 while let Some((shard, entry)) =
                     realm.shard().zip(leader.next_entry(turn.now.steady))
                 {
@@ -356,6 +364,9 @@ impl Lane {
                     let _ = node.shards().propose(shard, leader.term(), entry);
                 }
             });
+            if let (Some(shard), Some((term, read))) = (realm.shard(), wanted) {
+                self.begin_read(shard, term, read);
+            }
         }
         self.send_events();
         if bytes != self.accounted {

@@ -9,8 +9,9 @@ use warren_queue::shard::Shard;
 /// An entry's cost beside its payload, in its frame and in the indexes that point to it: a log of
 /// small entries is as long as it is costly.
 const ENTRY_COST: u32 = 256;
-/// Bytes of entries whose payloads are kept for queues that are a little behind.
-const RECENT_BYTES: usize = 4 << 20;
+/// One part in so many of the longest log stays in memory, for queues that are a little behind.
+const RECENT_PART: u64 = 16;
+const RECENT_BYTES_MAX: u64 = 4 << 20;
 
 /// A replica of a shard.
 #[derive(Debug, Default)]
@@ -38,8 +39,9 @@ pub(crate) struct Hosted {
 
 impl Hosted {
     /// An entry of the log was applied.
-    pub(crate) fn applied_entry(&mut self, index: u64, payload: &Bytes) {
-        self.recent.push(index, payload);
+    pub(crate) fn applied_entry(&mut self, index: u64, payload: &Bytes, log_bytes_max: u64) {
+        let recent_bytes_max = RECENT_BYTES_MAX.min(log_bytes_max / RECENT_PART);
+        self.recent.push(index, payload, recent_bytes_max as usize);
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         // Removed messages are freed by a checkpoint only, however small the entries that remove
         // them.
@@ -71,10 +73,10 @@ pub(crate) struct Recent {
 }
 
 impl Recent {
-    pub(crate) fn push(&mut self, index: u64, payload: &Bytes) {
+    pub(crate) fn push(&mut self, index: u64, payload: &Bytes, bytes_max: usize) {
         self.bytes += payload.len();
         self.entries.push_back((index, payload.clone()));
-        while self.bytes > RECENT_BYTES
+        while self.bytes > bytes_max
             && let Some((_, oldest)) = self.entries.pop_front()
         {
             self.bytes -= oldest.len();
@@ -115,7 +117,7 @@ mod tests {
         let mut recent = Recent::default();
         let payload = Bytes::from(vec![0; 1 << 20]);
         for index in [3, 4, 7, 8, 9, 10] {
-            recent.push(index, &payload);
+            recent.push(index, &payload, 4 << 20);
         }
         assert_eq!(recent.get(4), None);
         assert_eq!(recent.get(6), None);

@@ -109,9 +109,14 @@ impl Extent {
     /// known.
     pub fn body_bytes_of(&self, messages: u64) -> u64 {
         match self.traits.arrived_ms {
-            0 => self.bytes * messages / u64::from(self.live.max(1)),
+            0 => self.record_bytes_of(messages),
             _ => self.traits.body_bytes * messages / u64::from(self.count),
         }
+    }
+
+    /// Record bytes of so many of its messages, by their average.
+    pub(crate) fn record_bytes_of(&self, messages: u64) -> u64 {
+        self.bytes * messages / u64::from(self.live.max(1))
     }
 
     /// Position behind the last.

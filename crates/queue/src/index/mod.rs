@@ -378,7 +378,7 @@ mod tests {
                             .copied()
                             .collect();
                         assert_eq!(index.remove(first, count) as usize, expected.len());
-                        model.retain(|p| !expected.contains(p));
+                        assert!(expected.iter().all(|position| model.remove(position)));
                     }
                     3 => {
                         // The model stays the same, whichever entries are moved and however often.
@@ -392,7 +392,7 @@ mod tests {
                             .copied()
                             .collect();
                         assert_eq!(index.remove(first, count) as usize, expected.len());
-                        model.retain(|p| !expected.contains(p));
+                        assert!(expected.iter().all(|position| model.remove(position)));
                     }
                 }
                 assert_eq!(index.live() as usize, model.len());

@@ -159,11 +159,12 @@ impl Leader {
 
     /// Opens a batch's queues, and says whether one cannot decide yet. Only the end of a deletion
     /// says whether a publish is refused; and a queue's length is not known before all consumers
-    /// have said what they hold.
+    /// have said what they hold, and its bytes are counted.
     fn must_wait(&mut self, batch: &ShardBatch, turn: &mut Turn<'_>) -> bool {
         let (delivers, mut waits) = (self.delivers(), false);
         let is_undecided = |served: &super::Served| {
-            served.deletions > 0 || (!delivers && served.queue.rules().rejects_publishes())
+            let knows_length = delivers && !served.queue.is_counting();
+            served.deletions > 0 || (!knows_length && served.queue.rules().rejects_publishes())
         };
         for (id, _) in runs(&batch.items) {
             waits |= match self.queues.get(&id) {

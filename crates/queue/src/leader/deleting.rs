@@ -8,7 +8,8 @@
 //! Invariant: a closed queue has a deletion under way that opens it or ends it, whoever asked for
 //! it and may be gone by now.
 
-use super::{Definition, Leader, Turn};
+use super::surroundings::Surroundings;
+use super::{Definition, Leader, Served, Turn};
 use crate::calls::{Answer, Ask, Question};
 use warren_model::{QueueId, SessionId};
 
@@ -44,32 +45,52 @@ pub enum Purpose {
 impl Leader {
     /// A queue is gone from the table.
     pub fn deleted(&mut self, id: QueueId, turn: &mut Turn<'_>) {
+        if self.departing.contains_key(&id) {
+            return;
+        }
         self.with(id, turn, |served, around| served.queue.delete(around));
-        let served = self.queues.remove(&id);
         if let Some(term) = &mut self.term {
             term.intake.may_resume = true;
-            let is_coming = |served: &super::Served| {
-                served.is_asked_for || served.unused.is_in_log() || served.queue.expects_messages()
-            };
-            if turn.state.queue(id).is_some() || served.as_deref().is_some_and(is_coming) {
-                term.proposals.urgently().dropped(id);
-            }
         }
-        let Some(served) = served else { return };
+        let Some(mut served) = self.queues.remove(&id) else {
+            return self.drop_index(id, None, turn);
+        };
         self.memory_bytes -= served.memory_bytes;
         if let Some(wake_ms) = served.wake_ms {
             self.wakes.remove(&(wake_ms, id));
         }
-        for (
-            _,
-            Question {
-                session, id, ask, ..
-            },
-        ) in served.waiting
+        for (_, question) in served.waiting.drain(..) {
+            let answer = question.ask.answer_of_deleted_queue();
+            (turn.out.outbox).answer(question.session, question.id, answer);
+        }
+        self.departing.insert(id, served);
+        self.send_last_letters(id, turn);
+    }
+
+    /// A deleted queue's messages stay on disk until it has sent the dead letters that it owes.
+    pub(super) fn send_last_letters(&mut self, id: QueueId, turn: &mut Turn<'_>) {
+        let Some(mut served) = self.departing.remove(&id) else {
+            return;
+        };
+        let mut around = Surroundings::new(id, self.term(), turn);
+        let is_done = served.queue.send_last_letters(&mut around);
+        around.finish(&served);
+        if is_done {
+            self.drop_index(id, Some(&served), turn);
+        } else {
+            self.departing.insert(id, served);
+            self.readers.list(id);
+        }
+    }
+
+    fn drop_index(&mut self, id: QueueId, served: Option<&Served>, turn: &Turn<'_>) {
+        let is_coming = |served: &Served| {
+            served.is_asked_for || served.unused.is_in_log() || served.queue.expects_messages()
+        };
+        if let Some(term) = &mut self.term
+            && (turn.state.queue(id).is_some() || served.is_some_and(is_coming))
         {
-            turn.out
-                .outbox
-                .answer(session, id, ask.answer_of_deleted_queue());
+            term.proposals.urgently().dropped(id);
         }
     }
 

@@ -2,8 +2,9 @@
 //!
 //! In go what sessions say, committed entries and changes of the routing table, each with a
 //! [`Turn`] that has the time. Out come events for sessions, dead letters and deletions
-//! ([`Output`]), entries to propose ([`Leader::next_entry`]), and the next moment at which the
-//! leader wants a turn ([`Leader::end_turn`]). It never waits.
+//! ([`Output`]), entries to propose ([`Leader::next_entry`]), reads to perform
+//! ([`Leader::next_read`]), and the next moment at which the leader wants a turn
+//! ([`Leader::end_turn`]). It never waits.
 //!
 //! Flow of a publish to a shard: `batches` adds it to the entry that `proposals` gathers. When
 //! that is committed, `applying` gives it to its queue and answers the session. `questions` answers
@@ -22,6 +23,7 @@ mod gathering;
 mod outbox;
 mod proposals;
 mod questions;
+mod reads;
 mod served;
 mod serving;
 mod sessions;
@@ -35,10 +37,12 @@ pub use deleting::{Deletion, Purpose};
 pub use gathering::Gathering;
 pub use outbox::Outbox;
 pub use questions::WAIT_MAX;
+pub use reads::{Contents, Read, Source};
 pub use turn::{DeadLetters, Definition, Now, Output, Turn, World};
 
 use crate::numbers::{Counts, Stats};
 use crate::queue::Fate;
+use reads::Readers;
 use served::Served;
 use serving::Term;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +59,9 @@ pub struct Leader {
     /// Of a shard.
     term: Option<Term>,
     queues: BTreeMap<QueueId, Box<Served>>,
+    /// Deleted queues whose last dead letters await their records.
+    departing: BTreeMap<QueueId, Box<Served>>,
+    readers: Readers,
     /// Queues that a session consumes or got from.
     sessions: BTreeMap<SessionId, BTreeSet<QueueId>>,
     /// Queues that something has happened to in this turn.
@@ -109,9 +116,14 @@ impl Leader {
     ) -> Option<R> {
         let mut surroundings = Surroundings::new(id, self.term(), turn);
         let served = self.queues.get_mut(&id)?;
+        let was_counting = served.queue.is_counting();
         let result = act(served, &mut surroundings);
         surroundings.finish(served);
         if let Some(term) = &mut self.term {
+            term.intake.may_resume |= was_counting && !served.queue.is_counting();
+            if served.queue.awaits_records() {
+                self.readers.list(id);
+            }
             for change in served.queue.take_changes() {
                 term.proposals.change(id, change, turn.now.level);
             }
@@ -139,7 +151,7 @@ impl Leader {
             if served.queue.rules().expires_ms != rules.expires_ms {
                 self.renew(id, turn);
             }
-            self.with(id, turn, |served, around| served.set_rules(rules, around));
+            self.with(id, turn, |served, _| served.set_rules(rules));
         }
     }
 

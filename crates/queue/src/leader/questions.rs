@@ -17,7 +17,7 @@ use warren_model::{ConsumerId, QueueId, SessionId, Subscription, planted};
 
 /// How long a question may wait for its queue: a little less than its session waits.
 pub const WAIT_MAX: Duration = Duration::from_secs(9);
-/// How long a count waits for a queue that is busy with messages that are to die.
+/// How long a question other than a get waits for a queue to deal with messages that are to die.
 const COUNT_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// When a question is answered.
@@ -30,6 +30,8 @@ enum Answered {
     WhenUnused,
     /// By the deletion that it asks for.
     WhenDeleted,
+    /// It is asked again when its queue is tended.
+    Later,
 }
 
 impl Leader {
@@ -95,15 +97,18 @@ impl Leader {
         let (session, id, queue) = (question.session, question.id, question.queue);
         let waited = turn.now.steady.saturating_sub(since);
         let answered = self.with(queue, turn, |served, around| {
-            if served.may_answer(&question.ask, waited, around) {
-                return served.answer(&question, around);
+            let may_answer = served.may_answer(&question.ask, waited, around);
+            match may_answer.then(|| served.answer(&question, around)) {
+                None | Some(Answered::Later) => {
+                    served.waiting.push((since, question.clone()));
+                    Answered::Later
+                }
+                Some(answered) => answered,
             }
-            served.waiting.push((since, question.clone()));
-            Answered::Already
         });
         match answered.unwrap_or(Answered::Now(Answer::NotHere)) {
             Answered::Now(answer) => turn.out.outbox.answer(session, id, answer),
-            Answered::Already => {}
+            Answered::Already | Answered::Later => {}
             Answered::WhenApplied(answer) => {
                 self.when_applied(Due::Answer(session, id, answer), turn)
             }
@@ -129,11 +134,14 @@ impl Served {
             Service::Unused if is_get => return false,
             Service::Unused | Service::Full => {}
         }
-        if !self.queue.is_busy() {
-            self.queue.catch_up(around);
+        self.queue.prepare_answer(around);
+        if is_get {
+            return !(self.queue.is_busy()
+                || self.queue.is_behind()
+                || self.queue.awaits_head(around));
         }
-        let is_patient = is_get || (*ask == Ask::Count && waited < COUNT_WAIT_MAX);
-        !(self.queue.is_busy() && is_patient)
+        let is_early = self.queue.is_behind() || (self.queue.is_busy() && *ask == Ask::Count);
+        !is_early || waited >= COUNT_WAIT_MAX
     }
 
     fn answer(&mut self, question: &Question, around: &mut Surroundings<'_>) -> Answered {
@@ -254,10 +262,9 @@ impl Served {
                 count,
             } => {
                 let messages = queue.look(*shelf, (*behind, *before), *count, around);
-                return Answered::Now(Answer::Found {
-                    messages,
-                    next: queue.next(),
-                });
+                let next = queue.next();
+                let found = |messages| Answered::Now(Answer::Found { messages, next });
+                return messages.map_or(Answered::Later, found);
             }
             Operation::Pause(paused) => {
                 queue.set_paused(*paused);

@@ -50,7 +50,7 @@ impl Served {
             None => Queue::new(rules),
             Some(term) => {
                 let (index, empty) = (turn.state.queue(id), Index::default());
-                let around = &mut Surroundings::new(id, term.number, turn);
+                let around = &Surroundings::new(id, term.number, turn);
                 Queue::restore(rules, index.unwrap_or(&empty), term.inherited(id), around)
             }
         };
@@ -74,9 +74,9 @@ impl Served {
         }
     }
 
-    pub(super) fn set_rules(&mut self, rules: Arc<Rules>, around: &mut Surroundings<'_>) {
+    pub(super) fn set_rules(&mut self, rules: Arc<Rules>) {
         self.definition.rules = rules.clone();
-        self.queue.set_rules(rules, around);
+        self.queue.set_rules(rules);
     }
 
     pub(super) fn has_consumers(&self) -> bool {

@@ -1,24 +1,19 @@
-//! A leader's turn as one of its queues sees it: the outbox for its deliveries, and the log and the
-//! store for its records.
+//! A leader's turn as one of its queues sees it: the outbox for its deliveries, and the newest
+//! entries and the contents of a read for its records.
 
+use super::reads::{Contents, Source};
 use super::served::Served;
 use super::{DeadLetters, Now, Outbox, Output, Turn, World};
 use crate::calls::{Deliveries, ToSession};
 use crate::entry::record_at;
-use crate::index::{Extent, Index, Location};
-use crate::queue::{Context, DeadLetter, Delivery, Record, Records, Sink};
+use crate::index::{Extent, Location};
+use crate::queue::{Context, DeadLetter, Delivery, Record, Records, Sink, Want};
 use crate::shard::Shard;
 use crate::stored;
 use bytes::Bytes;
 use std::ops::Range;
+use warren_model::head::Head;
 use warren_model::{ConsumerId, QueueId};
-
-/// The cost of a read from the store beside its bytes.
-const LOOKUP_COST: usize = 512;
-/// An entry was read for nothing if it has so many times the bytes that are taken of it.
-const WASTE_FACTOR: u64 = 16;
-/// Smaller entries cost no more to read than a message in the store.
-const WASTE_MIN: u64 = 32 << 10;
 
 pub(super) struct Surroundings<'a> {
     queue: QueueId,
@@ -26,6 +21,7 @@ pub(super) struct Surroundings<'a> {
     now: Now,
     state: &'a Shard,
     world: &'a dyn World,
+    contents: Option<&'a Contents>,
     out: &'a mut Output,
     letters: Vec<DeadLetter>,
     /// While a get is answered: takes the delivery.
@@ -41,10 +37,17 @@ impl<'a> Surroundings<'a> {
             now: turn.now,
             state: turn.state,
             world: turn.world,
+            contents: None,
             out: turn.out,
             letters: Vec::new(),
             got: None,
         }
+    }
+
+    /// The same with records from the disk.
+    pub(super) fn with(self, contents: &'a Contents) -> Self {
+        let contents = Some(contents);
+        Self { contents, ..self }
     }
 
     /// Passes the queue's dead letters on.
@@ -70,92 +73,67 @@ impl<'a> Surroundings<'a> {
         self.got.take().filter(|_| found)
     }
 
-    /// The entry has to be read whole, so more of it is taken than was asked for. Also returns the
-    /// bytes that were read for nothing.
-    fn read_entry(
-        &self,
-        index: &Index,
-        entry: u64,
-        positions: &Range<u64>,
-        bytes: usize,
-    ) -> (Records, u64) {
-        let mut records = Records::default();
-        let Some(block) = &self.world.entry(entry) else {
-            return (records, 0);
-        };
-        'extents: for extent in index.extents_from(positions.start) {
-            let Location::Entry {
-                index,
-                items_at,
-                block_at,
-            } = extent.location
-            else {
-                break;
-            };
-            if index != entry || extent.first >= positions.end {
-                break;
-            }
-            for (position, n) in live(extent, positions) {
-                let Some((offset, len)) = record_at(block, items_at, block_at, n) else {
-                    break 'extents;
-                };
-                let arrived_ms = extent.traits.arrived_ms;
-                records.push(
-                    position,
-                    &Record {
-                        block,
-                        offset,
-                        len,
-                        arrived_ms,
-                    },
-                );
-                if records.bytes() >= 4 * bytes as u64 {
-                    break 'extents;
-                }
-            }
-        }
-        records.seal(block);
-        let read = block.len() as u64;
-        let is_waste = read >= WASTE_MIN.max(WASTE_FACTOR * records.bytes());
-        (records, if is_waste { read } else { 0 })
+    fn entry(&self, index: u64) -> Option<&'a Bytes> {
+        let read = || self.contents?.get(Source::Entry(index));
+        self.world.recent(index).or_else(read)
     }
 
-    fn read_store(&self, extent: &Extent, positions: &Range<u64>, bytes: usize) -> Records {
-        let (mut block, mut found) = (Vec::new(), Vec::new());
-        for (position, _) in live(extent, positions) {
-            let Some(value) = self.world.stored(self.queue, position) else {
+    /// Adds an extent's wanted records. False if no more are to follow.
+    fn read_store(&self, extent: &Extent, want: &Want, records: &mut Records) -> bool {
+        let (mut block, mut found, mut goes_on) = (Vec::new(), Vec::new(), true);
+        for (position, _) in live(extent, &want.positions) {
+            let source = Source::Stored(self.queue, position);
+            let value = self.contents.and_then(|contents| contents.get(source));
+            let Some((record, arrived_ms)) = value.map(|value| stored::split(value)) else {
+                goes_on = false;
                 break;
             };
-            let (record, arrived_ms) = stored::split(&value);
-            found.push((
-                position,
-                block.len() as u32,
-                record.len() as u32,
-                arrived_ms,
-            ));
+            let (offset, len) = (block.len() as u32, record.len() as u32);
+            found.push((position, offset, len, arrived_ms));
             block.extend_from_slice(record);
-            if block.len() + found.len() * LOOKUP_COST >= bytes {
+            if want.bytes == 0 {
+                goes_on = false;
                 break;
             }
         }
-        let (block, mut records) = (&Bytes::from(block), Records::default());
+        let block = &Bytes::from(block);
         for (position, offset, len, arrived_ms) in found {
-            records.push(
-                position,
-                &Record {
-                    block,
-                    offset,
-                    len,
-                    arrived_ms,
-                },
-            );
+            let record = Record {
+                block,
+                offset,
+                len,
+                arrived_ms,
+            };
+            records.push(position, &record);
         }
-        records
+        goes_on
     }
 }
 
+/// Adds the wanted records of an extent that lies in this entry. False if no more are to follow.
+/// An entry has to be read whole, so more of it is taken than was asked for.
+fn read_entry(
+    extent: &Extent,
+    (block, items_at, block_at): (&Bytes, u32, u32),
+    want: &Want,
+    records: &mut Records,
+) -> bool {
+    live(extent, &want.positions).all(|(position, n)| {
+        record_at(block, items_at, block_at, n).is_some_and(|(offset, len)| {
+            let record = Record {
+                block,
+                offset,
+                len,
+                arrived_ms: extent.traits.arrived_ms,
+            };
+            records.push(position, &record);
+            records.bytes() < 4 * want.bytes as u64
+        })
+    })
+}
+
 /// Position and number of an extent's messages that are still there, among these positions.
-fn live(extent: &Extent, positions: &Range<u64>) -> impl Iterator<Item = (u64, u32)> {
+pub(super) fn live(extent: &Extent, positions: &Range<u64>) -> impl Iterator<Item = (u64, u32)> {
     (positions.start.max(extent.first)..positions.end.min(extent.end()))
         .map(|position| (position, (position - extent.first) as u32))
         .filter(|(_, n)| extent.has(*n))
@@ -171,19 +149,50 @@ impl Context for Surroundings<'_> {
         self.now.table_is_current || !self.now.has_rules()
     }
 
-    fn read(&mut self, positions: Range<u64>, bytes: usize) -> (Records, u64) {
-        let Some(index) = self.state.queue(self.queue) else {
-            return Default::default();
+    fn read(&mut self, want: &Want) -> Records {
+        let (mut records, mut unsealed) = (Records::default(), None);
+        let index = self.state.queue(self.queue);
+        let Some(index) = index.filter(|index| index.find(want.positions.start).is_some()) else {
+            return records;
         };
-        let (records, wasted) = match index.find(positions.start).map(|(e, _)| (e, e.location)) {
-            Some((_, Location::Entry { index: entry, .. })) => {
-                self.read_entry(index, entry, &positions, bytes)
+        let extents = index.extents_from(want.positions.start);
+        for extent in extents.take_while(|extent| extent.first < want.positions.end) {
+            let entry = match extent.location {
+                Location::Entry { index, .. } => Some(index),
+                Location::Stored => None,
+            };
+            if let Some((_, block)) = unsealed.take_if(|(index, _)| Some(*index) != entry) {
+                records.seal(block);
             }
-            Some((extent, Location::Stored)) => (self.read_store(extent, &positions, bytes), 0),
-            None => Default::default(),
+            let goes_on = match extent.location {
+                Location::Entry {
+                    index,
+                    items_at,
+                    block_at,
+                } => self.entry(index).is_some_and(|block| {
+                    unsealed = Some((index, block));
+                    read_entry(extent, (block, items_at, block_at), want, &mut records)
+                }),
+                Location::Stored => self.read_store(extent, want, &mut records),
+            };
+            if !goes_on {
+                break;
+            }
+        }
+        if let Some((_, block)) = unsealed {
+            records.seal(block);
+        }
+        records
+    }
+
+    fn indexed(&self, position: u64) -> Option<(Head, u64)> {
+        let (extent, n) = self.state.queue(self.queue)?.find(position)?;
+        let head = Head {
+            body_bytes: extent.body_bytes_of(1) as u32,
+            priority: extent.traits.priority(n),
+            ..Head::default()
         };
-        self.out.wasted_bytes += wasted;
-        (records, wasted)
+        Some((head, extent.traits.arrived_ms))
     }
 
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64) {

@@ -1,6 +1,6 @@
 //! Everything that a leader is given beside a call's own arguments, and what it gives back.
 
-use super::{Deletion, Outbox};
+use super::{Deletion, Outbox, Source};
 use crate::queue::DeadLetter;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ pub struct Turn<'a> {
     pub now: Now,
     /// The shard's replicated state; an empty one for queues that are not replicated.
     pub state: &'a Shard,
-    /// The routing table and the disk.
+    /// The routing table and the newest entries.
     pub world: &'a dyn World,
     /// Takes what comes of the call.
     pub out: &'a mut Output,
@@ -40,14 +40,12 @@ impl Now {
     }
 }
 
-/// Answers a leader's questions at once.
+/// Answers a leader's questions at once, from memory.
 pub trait World {
     /// A queue of this leader's, as the routing table has it.
     fn definition(&self, queue: QueueId) -> Option<Definition>;
-    /// The payload of an applied entry of the shard's log.
-    fn entry(&self, index: u64) -> Option<Bytes>;
-    /// A message's value in the state store, see [`crate::stored`].
-    fn stored(&self, queue: QueueId, position: u64) -> Option<Bytes>;
+    /// The payload of an applied entry of the shard's log, if it is one of the newest.
+    fn recent(&self, index: u64) -> Option<&Bytes>;
     /// A count that grows while a linked node lives. None if it is neither linked nor this one.
     fn heard(&self, node: NodeId) -> Option<u64>;
 }
@@ -79,6 +77,8 @@ pub struct Output {
     /// Bytes of entries that were read for a small part of their messages. Where these add up, the
     /// messages had better lie in the store.
     pub wasted_bytes: u64,
+    /// The disk did not have these, though messages lie there.
+    pub unreadable: Vec<Source>,
 }
 
 /// Dead letters of one queue, in order.

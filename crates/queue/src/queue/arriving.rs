@@ -3,6 +3,7 @@
 //! A replicated queue admits a message before the log has it, and is given it afterwards. Between
 //! the two the message is *promised*, and counts for the limits.
 
+use super::reading::Miss;
 use super::{Context, Queue, Record, Seen, Service};
 use crate::mark::{Mark, Reason};
 use bytes::Bytes;
@@ -131,11 +132,7 @@ impl Queue {
             // The queue was built from an index that had it.
             return;
         }
-        let seen = Seen {
-            position,
-            head: Head::of(record.bytes()),
-            arrived_ms: record.arrived_ms,
-        };
+        let seen = Seen::of(position, record);
         let keeps = self.keeps_arrivals();
         self.next = position + 1;
         if !self.redeem(&seen) {
@@ -202,9 +199,14 @@ impl Queue {
             && self.rules.overflow == Overflow::DropHead
             && self.service != Service::Suspended
             && context.rules_are_current()
+            && !self.is_counting()
+            && let Some(head) = self.ready.first()
             && self.step()
-            && let Some(seen) = self.ready.first().and_then(|head| self.see(head, context))
         {
+            let seen = match self.see_in_line(head, context) {
+                Ok(seen) => seen,
+                Err(miss) => return self.is_behind |= miss == Miss::Awaited,
+            };
             self.take_ready(&seen);
             self.die(seen.position, Reason::Maxlen, true);
         }

@@ -1,11 +1,12 @@
 //! A queue's surroundings: where its deliveries go, and where it finds the time and its records.
 
-use super::{DeadLetter, Records};
+use super::{DeadLetter, Records, Want};
 use crate::cause::Cause;
 use crate::mark::Mark;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::ConsumerId;
+use warren_model::head::Head;
 
 /// Takes what comes of a call, in order.
 pub(crate) trait Sink {
@@ -33,9 +34,11 @@ pub(crate) trait Context: Sink {
     fn now_ms(&self) -> u64;
     /// Whether the queue's rules are known to be the newest. Nothing is dropped by others.
     fn rules_are_current(&self) -> bool;
-    /// Records of a replicated queue from the first of these positions on: about `bytes` of them,
-    /// and one at least. Also the bytes that had to be read for nothing beside them.
-    fn read(&mut self, positions: Range<u64>, bytes: usize) -> (Records, u64);
+    /// Records of a replicated queue, as far as they can be had without the disk.
+    fn read(&mut self, want: &Want) -> Records;
+    /// A message's head and arrival as the index of a replicated queue suggests them: its priority,
+    /// its neighbours' average size, and the arrival of the first of those. None if it is gone.
+    fn indexed(&self, position: u64) -> Option<(Head, u64)>;
     /// Body bytes of messages of a replicated queue, if they are known without reading them, and
     /// the position up to which that answer holds.
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64);

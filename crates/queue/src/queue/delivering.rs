@@ -1,6 +1,7 @@
 //! Consumers come and go, and ready messages go out to them.
 
 use super::holdings::Holding;
+use super::reading::{Accuracy, Miss};
 use super::{Change, ConsumeError, Context, Delivery, Queue, Record, Seen, Service, Sink};
 use crate::cause::Cause;
 use crate::headers::presented;
@@ -108,9 +109,15 @@ impl Queue {
             self.remove(seen.position, Cause::Taken);
         } else {
             let holder = self.consumers.holder_at(id);
-            self.hold(holder, &seen, context.now_ms());
+            self.hold(holder, (&seen, Accuracy::Exact), context.now_ms());
         }
         true
+    }
+
+    /// Whether a get has to wait for the record of the next message.
+    pub(crate) fn awaits_head(&mut self, context: &mut impl Context) -> bool {
+        let head = self.ready.first().filter(|_| self.delivers());
+        head.is_some_and(|head| matches!(self.see_in_line(head, context), Err(Miss::Awaited)))
     }
 
     #[inline]
@@ -126,11 +133,10 @@ impl Queue {
         {
             self.log(Change::Active(active));
         }
-        if !self.delivers() {
+        if !self.delivers() || self.is_counting() {
             return;
         }
-        while let Some(head) = self.ready.first()
-            && (self.may_read() || self.records.get(head).is_some())
+        while self.ready.len() > 0
             && let Some(index) = self.consumers.next_able()
             && let Some(seen) = self.take_next(context)
         {
@@ -184,7 +190,7 @@ impl Queue {
     #[inline]
     fn take_next(&mut self, context: &mut impl Context) -> Option<Seen> {
         loop {
-            let seen = self.see(self.ready.first()?, context)?;
+            let seen = self.see_in_line(self.ready.first()?, context).ok()?;
             let is_expired = self.deadline_ms(&seen) <= context.now_ms();
             if is_expired && !(context.rules_are_current() && self.step()) {
                 return None;
@@ -225,14 +231,14 @@ impl Queue {
         self.flow.deliver_no_ack += u64::from(!acknowledges);
         self.consumers.charge(index, len);
         if holds {
-            self.hold(index, seen, now_ms);
+            self.hold(index, (seen, Accuracy::Exact), now_ms);
         }
         holds
     }
 
     /// A message that is in no other state is with this consumer.
     #[inline]
-    pub(super) fn hold(&mut self, index: u32, seen: &Seen, since_ms: u64) {
+    pub(super) fn hold(&mut self, index: u32, (seen, accuracy): (&Seen, Accuracy), since_ms: u64) {
         self.unacked += 1;
         self.unacked_bytes += u64::from(seen.head.body_bytes);
         if let Some(replicated) = &mut self.replicated {
@@ -243,6 +249,7 @@ impl Queue {
                 position: seen.position,
                 since_ms,
                 body_bytes: seen.head.body_bytes,
+                accuracy,
                 priority: self.rules.priority(seen.head.priority),
             });
             self.expiry

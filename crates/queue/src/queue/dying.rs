@@ -4,6 +4,7 @@
 //! more, and it is sent on. It leaves the queue when its targets have it ([`Queue::forwarded`]). A
 //! new leader sends again what it finds dying, so a dead letter arrives at least once.
 
+use super::reading::Miss;
 use super::{Context, Queue};
 use crate::cause::Cause;
 use crate::mark::{Mark, Reason, State};
@@ -99,6 +100,10 @@ impl Dead {
         self.unsent.first_key_value().map(|(_, next)| *next)
     }
 
+    fn all_unsent(&self) -> impl Iterator<Item = u64> {
+        (self.unsent.iter()).flat_map(|((_, end), (start, _))| *start..*end)
+    }
+
     fn pop_unsent(&mut self) {
         if let Some(mut run) = self.unsent.first_entry() {
             run.get_mut().0 += 1;
@@ -166,21 +171,16 @@ impl Queue {
     }
 
     pub(super) fn send_dead_letters(&mut self, context: &mut impl Context) {
-        self.send_within(WINDOW_BYTES, Self::may_read, context);
+        self.send_within(WINDOW_BYTES, context);
     }
 
-    fn send_within(
-        &mut self,
-        window_bytes: u64,
-        may_read: impl Fn(&Self) -> bool,
-        context: &mut impl Context,
-    ) {
+    /// False if it has to stop for a record that is awaited.
+    fn send_within(&mut self, window_bytes: u64, context: &mut impl Context) -> bool {
         while let Some(dead) = self
             .dead
             .as_ref()
             .filter(|d| d.under_way_bytes < window_bytes)
             && let Some((position, reason)) = dead.next_unsent()
-            && (self.records.get(position).is_some() || may_read(self))
         {
             if self.rules.dead_letters.is_none() {
                 self.dead().pop_unsent();
@@ -188,8 +188,14 @@ impl Queue {
                 self.bury(position, reason, parks, context.now_ms());
                 continue;
             }
-            let Some(record) = self.see(position, context).and(self.records.get(position)) else {
-                return;
+            if matches!(self.see(position, context), Err(Miss::Awaited)) {
+                self.want_next(position, |queue, count| {
+                    queue.dead().all_unsent().take(count).collect()
+                });
+                return false;
+            }
+            let Some(record) = self.records.get(position) else {
+                break;
             };
             let cost = record.len.saturating_add(LETTER_COST);
             let record = record.block.slice_ref(record.bytes());
@@ -207,6 +213,7 @@ impl Queue {
                 self.forwarded(position, Fate::Taken, context.now_ms());
             }
         }
+        true
     }
 
     /// A dead letter has come to the end of its way.
@@ -257,7 +264,7 @@ impl Queue {
         }
     }
 
-    /// The queue is deleted: tells its consumers, and sends the dead letters that it still owes.
+    /// The queue is deleted: tells its consumers. Call [`Queue::send_last_letters`] next.
     /// Returns the number of ready messages that go with it.
     pub(crate) fn delete(&mut self, context: &mut impl Context) -> u64 {
         for id in self.consumers.ids() {
@@ -270,7 +277,11 @@ impl Queue {
                 dead.may_send(position..position + 1, number, reason);
             }
         }
-        self.send_within(LAST_WINDOW_BYTES, |_| true, context);
         self.ready.len()
+    }
+
+    /// Sends the dead letters that a deleted queue still owes. False if some await their records.
+    pub(crate) fn send_last_letters(&mut self, context: &mut impl Context) -> bool {
+        self.send_within(LAST_WINDOW_BYTES, context)
     }
 }

@@ -4,6 +4,7 @@
 //! Cost: a queue looks at its head only, unless it asks for exact expiry. Then it keeps 16 bytes
 //! for each ready message, which a new leader gathers by reading them bit by bit.
 
+use super::reading::{Miss, UNREADABLE_PAUSE_MS};
 use super::{Context, Queue, STEPS_MAX, Seen};
 use crate::calls::Age;
 use crate::cause::Cause;
@@ -19,8 +20,6 @@ const NEVER: u64 = u64::MAX;
 const STALE_MIN: u64 = 1024;
 /// Consumer timeouts are looked for this often at most: each look costs what consumers hold.
 const TIMEOUT_PAUSE_MS: u64 = 100;
-/// How soon a message that could not be read is tried again.
-const UNREADABLE_PAUSE_MS: u64 = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
@@ -42,6 +41,16 @@ fn timeout_ms(terms: &Terms, rules: &Rules) -> Option<u64> {
 }
 
 impl Expiry {
+    /// The positions of the first messages whose deadlines have passed.
+    fn expired(&mut self, now_ms: u64, count: usize) -> Vec<u64> {
+        let first: Vec<_> = std::iter::from_fn(|| self.deadlines.pop())
+            .take(count)
+            .collect();
+        self.deadlines.extend(&first);
+        let expired = first.iter().filter(|Reverse((at, _))| *at <= now_ms);
+        expired.map(|Reverse((_, position))| *position).collect()
+    }
+
     /// A consumer has held a message since then.
     #[inline]
     pub(super) fn watch_holding(&mut self, terms: &Terms, rules: &Rules, since_ms: u64) {
@@ -101,6 +110,18 @@ impl Queue {
         }
     }
 
+    /// The same for one whose record may be on disk only.
+    pub(super) fn watch_deadline_of(&mut self, position: u64) {
+        if !self.rules.exact_expiry {
+            return;
+        }
+        let record = self.records.get(position);
+        match record.map(|record| Seen::of(position, &record)) {
+            Some(seen) => self.watch_deadline(&seen),
+            None => self.expiry.unread.push(position..position + 1),
+        }
+    }
+
     /// The rules are new, and every deadline with them.
     pub(super) fn reconsider_deadlines(&mut self) {
         self.ready.forget_heads();
@@ -147,8 +168,13 @@ impl Queue {
             {
                 return Some(deadline_ms);
             }
-            let Some(seen) = self.see(head, context) else {
-                return Some(now_ms + UNREADABLE_PAUSE_MS);
+            let seen = match self.see_in_line(head, context) {
+                Ok(seen) => seen,
+                Err(Miss::Lost) => return Some(now_ms + UNREADABLE_PAUSE_MS),
+                Err(Miss::Awaited) => {
+                    self.is_behind = true;
+                    return Some(NEVER);
+                }
             };
             let deadline_ms = self.deadline_ms(&seen);
             if deadline_ms > now_ms || !self.step() {
@@ -163,13 +189,19 @@ impl Queue {
     /// Returns the next deadline.
     fn expire_anywhere(&mut self, context: &mut impl Context) -> u64 {
         let now_ms = context.now_ms();
-        self.reading_aside(|queue| queue.read_deadlines(context));
+        let has_more = self.read_deadlines(context);
         while let Some(&Reverse((deadline_ms, position))) = self.expiry.deadlines.peek()
             && deadline_ms <= now_ms
             && self.step()
         {
+            let seen = self.see_ready(position, context);
+            if matches!(seen, Err(Miss::Awaited)) {
+                self.want_next(position, |queue, count| queue.expiry.expired(now_ms, count));
+                self.is_behind = true;
+                return NEVER;
+            }
             self.expiry.deadlines.pop();
-            if let Some(seen) = self.see_ready(position, context)
+            if let Ok(seen) = seen
                 && self.deadline_ms(&seen) <= now_ms
             {
                 self.take_ready(&seen);
@@ -184,33 +216,42 @@ impl Queue {
             deadlines.shrink_to_fit();
             self.expiry.deadlines = deadlines.into();
         }
-        if !self.expiry.unread.is_empty() {
+        if has_more {
             return now_ms;
         }
         let next = self.expiry.deadlines.peek();
         next.map_or(NEVER, |Reverse((deadline_ms, _))| *deadline_ms)
     }
 
-    /// Gathers some more deadlines. It takes none of the queue's steps or reads, since gets would
-    /// wait for those, and a delivery looks at its own message's deadline anyway.
-    fn read_deadlines(&mut self, context: &mut impl Context) {
+    /// Gathers some more deadlines; true if it could go on at once. It takes none of the queue's
+    /// steps, since gets would wait for those, and a delivery looks at its own deadline anyway.
+    fn read_deadlines(&mut self, context: &mut impl Context) -> bool {
         for _ in 0..STEPS_MAX {
-            let may_read = self.may_read();
-            let Some(run) = self.expiry.unread.last_mut().filter(|_| may_read) else {
-                return;
+            let Some(position) = self.expiry.unread.last().map(|run| run.start) else {
+                return false;
             };
-            let position = run.next();
-            self.expiry.unread.pop_if(|run| run.start == run.end);
-            if let Some(seen) = position.and_then(|position| self.see_ready(position, context)) {
-                self.watch_deadline(&seen);
+            match self.see_ready(position, context) {
+                Ok(seen) => self.watch_deadline(&seen),
+                Err(Miss::Lost) => {}
+                Err(Miss::Awaited) => {
+                    self.want_next(position, |queue, count| {
+                        let unread = queue.expiry.unread.iter().rev();
+                        unread.cloned().flatten().take(count).collect()
+                    });
+                    return false;
+                }
             }
+            (self.expiry.unread).pop_if(|run| run.next().is_none() || run.start == run.end);
         }
+        !self.expiry.unread.is_empty()
     }
 
     /// Looks at a message if it is ready.
-    pub(super) fn see_ready(&mut self, position: u64, context: &mut impl Context) -> Option<Seen> {
-        let is_ready = self.ready.contains(position, self.due_ms(position));
-        is_ready.then(|| self.see(position, context))?
+    fn see_ready(&mut self, position: u64, context: &mut impl Context) -> Result<Seen, Miss> {
+        if !self.ready.contains(position, self.due_ms(position)) {
+            return Err(Miss::Lost);
+        }
+        self.see(position, context)
     }
 
     /// A message that is in no other state waits until the time in its mark.
@@ -236,10 +277,20 @@ impl Queue {
             && self.step()
         {
             let mark = self.marks.get(&position).copied().unwrap_or_default();
-            let Some(seen) = self.see(position, context) else {
-                self.delayed.pop_first();
-                self.delay(position, mark.delayed(now_ms, UNREADABLE_PAUSE_MS), 0);
-                continue;
+            let seen = match self.see(position, context) {
+                Ok(seen) => seen,
+                Err(Miss::Lost) => {
+                    self.delayed.pop_first();
+                    self.delay(position, mark.delayed(now_ms, UNREADABLE_PAUSE_MS), 0);
+                    continue;
+                }
+                Err(Miss::Awaited) => {
+                    self.want_next(position, |queue, count| {
+                        let due = queue.delayed.range(..=(now_ms, u64::MAX)).take(count);
+                        due.map(|(_, position)| *position).collect()
+                    });
+                    return self.is_behind = true;
+                }
             };
             self.undelay((due_ms, position), seen.head.body_bytes);
             // With a time to live of 0 this is its one chance, as its arrival is for others.

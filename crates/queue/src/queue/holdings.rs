@@ -3,6 +3,7 @@
 //! Cost: O(1) for messages that are delivered and settled in the order of their positions,
 //! O(log n) for any other.
 
+use super::reading::Accuracy;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Settled messages in the middle that are never worth clearing away.
@@ -14,6 +15,8 @@ pub(super) struct Holding {
     pub(super) position: u64,
     pub(super) since_ms: u64,
     pub(super) body_bytes: u32,
+    /// Of the bytes.
+    pub(super) accuracy: Accuracy,
     pub(super) priority: i16,
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Flow: messages come in through `arriving`, go out through `delivering`, and come back or leave
 //! through `settling`. After any call the leader calls [`Queue::tend`], which does what time and
-//! limits ask for (`expiring`, `dying`) and says when it wants to be called again.
+//! limits ask for (`expiring`, `dying`) and says when it wants to be called again. Nothing here
+//! waits for the disk (`reading`).
 //! Invariants: a message is ready, held by one consumer, delayed, dying, parked, or gone. Positions
 //! only grow, and a message that comes back keeps its position, so that it is delivered again
 //! before all that came after it.
@@ -12,12 +13,14 @@
 mod arriving;
 mod consumers;
 mod context;
+mod counting;
 mod delivering;
 mod dying;
 mod expiring;
 mod holdings;
 mod operating;
 mod read_ahead;
+mod reading;
 mod ready;
 mod records;
 mod replicated;
@@ -29,6 +32,7 @@ mod tests;
 pub(crate) use arriving::Admission;
 pub(crate) use context::{Change, Context, Delivery, Sink};
 pub use dying::{DeadLetter, Fate, PARKED_MAX};
+pub(crate) use reading::Want;
 pub(crate) use records::{Record, Records};
 
 use crate::cause::Cause;
@@ -36,6 +40,7 @@ use crate::index::FIRST;
 use crate::mark::{Mark, State};
 use crate::numbers::{Counts, Flow};
 use consumers::Consumers;
+use counting::Counting;
 use dying::Dead;
 use expiring::Expiry;
 use ready::{RETURNED, Rank, Ready};
@@ -105,6 +110,9 @@ pub(crate) struct Queue {
     dead: Option<Box<Dead>>,
     expiry: Expiry,
     replicated: Option<Replicated>,
+    counting: Option<Box<Counting>>,
+    /// Time or a limit may have changed the ready messages, which an awaited record will tell.
+    is_behind: bool,
     /// A message has had another priority than the usual one.
     has_priorities: bool,
     /// See [`STEPS_MAX`].
@@ -130,11 +138,13 @@ impl Queue {
     }
 
     /// Other rules hold from now on, also for the messages that are there.
-    pub(crate) fn set_rules(&mut self, rules: Arc<Rules>, context: &mut impl Context) {
+    pub(crate) fn set_rules(&mut self, rules: Arc<Rules>) {
         let before = std::mem::replace(&mut self.rules, rules);
         self.reconsider_deadlines();
         if before.bytes_max.is_none() {
-            self.count_bytes(context);
+            self.doubt_bytes();
+        } else if self.rules.bytes_max.is_none() {
+            self.counting = None;
         }
     }
 
@@ -168,26 +178,37 @@ impl Queue {
         }
         let now_ms = context.now_ms();
         self.steps_left = STEPS_MAX + self.next - std::mem::replace(&mut self.tended_to, self.next);
-        if let Some(replicated) = &mut self.replicated {
-            replicated.wasted_bytes = 0;
-        }
         self.time_consumers_out(context);
-        let by_rules = self.catch_up(context);
+        let by_rules = self.catch_up(true, context);
+        let due_ms = self.delayed.first().map(|(due_ms, _)| *due_ms);
         let next = [
             by_rules,
             self.is_busy().then_some(now_ms),
-            self.delayed.first().map(|(due_ms, _)| *due_ms),
+            due_ms.filter(|due_ms| !self.is_behind || *due_ms > now_ms),
             self.expiry.timeout_ms,
             self.cool(now_ms),
         ];
         next.into_iter().flatten().min()
     }
 
-    /// Brings the ready messages up to date, as far as steps are left. Returns when the rules will
-    /// next end a message.
-    pub(crate) fn catch_up(&mut self, context: &mut impl Context) -> Option<u64> {
+    /// Brings the ready messages up to date for a question. Records that have just been read stay
+    /// for it: consumers that take all that the disk brings would keep it waiting for ever.
+    pub(crate) fn prepare_answer(&mut self, context: &mut impl Context) {
+        if !self.is_busy() {
+            self.catch_up(!self.is_fresh(), context);
+        }
+    }
+
+    /// Brings the ready messages up to date, as far as steps are left and records are there.
+    /// Returns when the rules will next end a message.
+    fn catch_up(&mut self, feeds: bool, context: &mut impl Context) -> Option<u64> {
+        self.count_bytes(context);
+        self.is_behind = self.is_counting();
         self.end_delays(context);
-        self.pump(context);
+        // Nothing is dropped that a consumer can take.
+        if feeds || self.rules.is_exceeded(self.ready.len(), self.ready.bytes) {
+            self.pump(context);
+        }
         if !context.rules_are_current() {
             let waits = self.ready.len() > 0 && *self.rules != Rules::default();
             return (waits || self.dying() > 0 || self.may_have_own_deadlines())
@@ -201,7 +222,12 @@ impl Queue {
 
     /// Whether more is due than one call of [`Queue::tend`] could do.
     pub(crate) fn is_busy(&self) -> bool {
-        self.steps_left == 0 || !self.may_read()
+        self.steps_left == 0
+    }
+
+    /// Whether its ready messages will be up to date only when awaited records are there.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_behind
     }
 
     /// Counts one more step; false if it has to wait for the next call of [`Queue::tend`].
@@ -209,21 +235,6 @@ impl Queue {
         let may = !self.is_busy();
         self.steps_left -= u64::from(may);
         may
-    }
-
-    /// Looks at a message, whose record is in memory afterwards. None if it cannot be read.
-    #[inline]
-    fn see(&mut self, position: u64, context: &mut impl Context) -> Option<Seen> {
-        let seen = |record: Record<'_>| Seen {
-            position,
-            head: Head::of(record.bytes()),
-            arrived_ms: record.arrived_ms,
-        };
-        if let Some(record) = self.records.get(position) {
-            return Some(seen(record));
-        }
-        self.read(position, context);
-        self.records.get(position).map(seen)
     }
 
     /// The end of a message's delay, if it has or had one.

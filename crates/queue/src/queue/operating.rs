@@ -1,7 +1,8 @@
 //! Operators' actions on a queue: look into it, pause it, purge it, and deal with parked messages.
 
+use super::reading::{Accuracy, Miss};
 use super::ready::Ready;
-use super::{Change, Context, Queue};
+use super::{Change, Context, Queue, Seen};
 use crate::calls::{Cursor, Found, Shelf};
 use crate::cause::Cause;
 use crate::mark::{Mark, State};
@@ -47,7 +48,8 @@ impl Queue {
         }
     }
 
-    /// Reads the message only once, however often an idle queue is listed.
+    /// Reads the message only once, however often an idle queue is listed. Until its record is
+    /// there, the first of its neighbours stands for it.
     fn oldest_since_ms(
         &mut self,
         line: usize,
@@ -56,12 +58,30 @@ impl Queue {
     ) -> Option<u64> {
         let since_ms = match self.ready.lines[line].known_oldest {
             Some((known, since_ms)) if known == position => since_ms,
-            _ => self
-                .see(position, context)
-                .map(|seen| self.waiting_since_ms(&seen))?,
+            _ => match self.see(position, context) {
+                Ok(seen) => self.note_age(line, &seen),
+                Err(_) => self.waiting_since_ms(&self.seen_in_index(position, context)?),
+            },
         };
-        self.ready.lines[line].known_oldest = Some((position, since_ms));
         Some(since_ms.max(self.unparked_ms(position)))
+    }
+
+    /// Remembers the age of each line's oldest message, if its record is in memory now.
+    pub(super) fn note_oldest(&mut self) {
+        for line in 0..self.ready.lines.len() {
+            if let [_, Some((_, position))] = self.ready.lines[line].oldest()
+                && let Some(record) = self.records.get(position)
+            {
+                let seen = Seen::of(position, &record);
+                self.note_age(line, &seen);
+            }
+        }
+    }
+
+    fn note_age(&mut self, line: usize, seen: &Seen) -> u64 {
+        let since_ms = self.waiting_since_ms(seen);
+        self.ready.lines[line].known_oldest = Some((seen.position, since_ms));
+        since_ms
     }
 
     /// Whether it has no message that is ready, delayed or parked.
@@ -99,13 +119,14 @@ impl Queue {
     }
 
     /// Copies of the messages on a shelf behind a cursor and before a position, in their order.
+    /// None if the first one's record is awaited.
     pub(crate) fn look(
         &mut self,
         shelf: Shelf,
         (behind, before): (Option<Cursor>, u64),
         count: u32,
         context: &mut impl Context,
-    ) -> Vec<Found> {
+    ) -> Option<Vec<Found>> {
         let count = count.min(LOOK_MAX) as usize;
         let cursors: Vec<Cursor> = match shelf {
             Shelf::Ready => self.ready.behind(behind, before).take(count).collect(),
@@ -123,27 +144,32 @@ impl Queue {
             }
         };
         let (mut all, mut bytes) = (Vec::new(), 0);
-        for cursor in cursors {
-            let Some(found) = self.found(cursor, context) else {
+        for (n, &cursor) in cursors.iter().enumerate() {
+            let seen = self.see(cursor.position, context);
+            if matches!(seen, Err(Miss::Awaited)) {
+                let next = cursors[n..].iter().map(|cursor| cursor.position);
+                self.want_next(cursor.position, |_, count| next.take(count).collect());
+                return (n > 0).then_some(all);
+            }
+            let Some(found) = (seen.ok()).and_then(|seen| self.found(cursor, &seen, context))
+            else {
                 break;
             };
             bytes += found.record.len();
             all.push(found);
-            if bytes >= LOOK_BYTES || !self.may_read() {
+            if bytes >= LOOK_BYTES {
                 break;
             }
         }
-        all
+        Some(all)
     }
 
-    fn found(&mut self, cursor: Cursor, context: &mut impl Context) -> Option<Found> {
-        let seen = self.see(cursor.position, context)?;
+    fn found(&mut self, cursor: Cursor, seen: &Seen, context: &impl Context) -> Option<Found> {
         let parked = self
             .dead
             .as_ref()
             .and_then(|dead| dead.parked.get(&seen.position));
-        let since_ms =
-            parked.map_or_else(|| self.waiting_since_ms(&seen), |parked| parked.since_ms);
+        let since_ms = parked.map_or_else(|| self.waiting_since_ms(seen), |parked| parked.since_ms);
         Some(Found {
             cursor,
             redelivered: self.is_redelivery(seen.position),
@@ -163,9 +189,7 @@ impl Queue {
         let mut removed = 0;
         for &position in positions {
             let was_there = match shelf {
-                Shelf::Ready => {
-                    (self.see_ready(position, context)).is_some_and(|seen| self.take_ready(&seen))
-                }
+                Shelf::Ready => self.take_if_ready(position, context),
                 Shelf::Parked => self.dead().unpark(position),
             };
             if was_there {
@@ -174,6 +198,19 @@ impl Queue {
             }
         }
         removed
+    }
+
+    fn take_if_ready(&mut self, position: u64, context: &mut impl Context) -> bool {
+        if !self.ready.contains(position, self.due_ms(position)) {
+            return false;
+        }
+        let Some((seen, accuracy)) = self.estimate(position, context) else {
+            return false;
+        };
+        if accuracy == Accuracy::Estimated {
+            self.doubt_bytes();
+        }
+        self.take_ready(&seen)
     }
 
     /// Makes those of these messages that are parked ready again, with their time to live and
@@ -187,13 +224,16 @@ impl Queue {
         let mut count = 0;
         for &position in positions {
             if self.dead().parked.contains_key(&position)
-                && let Some(seen) = self.see(position, context)
+                && let Some((seen, accuracy)) = self.estimate(position, context)
             {
                 self.dead().unpark(position);
                 self.log_mark(position, mark, Cause::Unparked);
                 let priority = self.priority(seen.head.priority);
                 self.line_up(position, priority, seen.head.body_bytes, mark);
-                self.watch_deadline(&seen);
+                self.watch_deadline_of(position);
+                if accuracy == Accuracy::Estimated {
+                    self.doubt_bytes();
+                }
                 count += 1;
             }
         }

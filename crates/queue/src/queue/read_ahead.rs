@@ -2,7 +2,8 @@
 //!
 //! A queue goes through its messages in several places at once: it delivers, lets heads expire and
 //! sends dead letters. Each such stream reads more the longer it lasts. A miss that continues none,
-//! as with delays or deadlines in any order, reads its one record.
+//! as with delays or deadlines in any order, reads its one record, and those that its work
+//! names as the next.
 
 use std::ops::Range;
 
@@ -19,26 +20,33 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Whether it has been told of a read.
-    pub(super) fn has_read(&self) -> bool {
-        !self.streams.is_empty()
+    /// The bytes to read at a position; 0 for its record alone.
+    pub(super) fn bytes_at(&self, position: u64) -> usize {
+        let stream = self.continued_by(position);
+        stream.map_or(0, |at| {
+            (2 * self.streams[at].1).clamp(BYTES.start, BYTES.end)
+        })
     }
 
-    /// The bytes to read at a position; 0 for its record alone. Answer with [`Self::ended`].
-    pub(super) fn begin(&mut self, position: u64) -> usize {
+    /// A read of so many bytes has brought the records of these positions.
+    pub(super) fn note(&mut self, positions: Range<u64>, bytes: usize) {
+        let oldest = (self.streams.len() == STREAMS_MAX).then_some(0);
+        if let Some(at) = self.continued_by(positions.start).or(oldest) {
+            self.streams.remove(at);
+        }
+        self.streams.push((positions.end, bytes));
+    }
+
+    /// The record before `end` has come along with a read, whose stream it may continue.
+    pub(super) fn extend_to(&mut self, end: u64) {
+        if let Some(at) = self.continued_by(end - 1) {
+            self.streams[at].0 = end;
+        }
+    }
+
+    fn continued_by(&self, position: u64) -> Option<usize> {
         let continues = |(end, _): &(u64, usize)| (*end..*end + GAP_MAX).contains(&position);
-        match self.streams.iter().rposition(continues) {
-            Some(at) => (2 * self.streams.remove(at).1).clamp(BYTES.start, BYTES.end),
-            None => 0,
-        }
-    }
-
-    /// A read of so many bytes has brought the records before `end`.
-    pub(super) fn ended(&mut self, end: u64, bytes: usize) {
-        if self.streams.len() == STREAMS_MAX {
-            self.streams.remove(0);
-        }
-        self.streams.push((end, bytes));
+        self.streams.iter().rposition(continues)
     }
 }
 
@@ -50,8 +58,8 @@ mod tests {
     fn streams_grow_side_by_side_and_a_jump_reads_one_record() {
         let mut ahead = ReadAhead::default();
         let kib = [1, 900, 2, 901, 500, 10, 902, 9].map(|position| {
-            let bytes = ahead.begin(position);
-            ahead.ended(position + 1, bytes);
+            let bytes = ahead.bytes_at(position);
+            ahead.note(position..position + 1, bytes);
             bytes >> 10
         });
         assert_eq!(kib, [0, 0, 16, 16, 0, 32, 32, 0]);

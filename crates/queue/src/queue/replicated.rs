@@ -1,22 +1,14 @@
-//! The part of a queue that only a replicated one has: it is built from its index, reads records
-//! from the log and the store, and gathers the changes that the log is to have.
+//! The part of a queue that only a replicated one has: it is built from its index, and gathers the
+//! changes that the log is to have.
 
-use super::read_ahead::ReadAhead;
-use super::{Change, Context, Queue, Records, Service};
+use super::reading::{HOT_BYTES, Reading};
+use super::{Change, Context, Queue, Service};
 use crate::cause::Cause;
 use crate::index::{Extent, Index};
 use crate::mark::{Mark, State};
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::Arc;
 use warren_model::{Rules, planted};
-
-/// Record bytes that a queue keeps in memory for consumers that do not take them yet.
-const HOT_BYTES: u64 = 8 << 20;
-/// Bytes that a queue may read for nothing between two calls of [`Queue::tend`]: some milliseconds.
-const WASTED_BYTES_MAX: u64 = 8 << 20;
-/// How long a queue without consumers keeps the records that it has read.
-const COOLING_MS: u64 = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct Replicated {
@@ -32,9 +24,8 @@ pub(super) struct Replicated {
     /// The positions of those among them that die as they arrive.
     pub(super) doomed: BTreeSet<u64>,
     changes: Vec<Change>,
-    ahead: ReadAhead,
-    pub(super) wasted_bytes: u64,
-    read_ms: u64,
+    /// From its first read on.
+    pub(super) reading: Option<Box<Reading>>,
 }
 
 impl Queue {
@@ -44,7 +35,7 @@ impl Queue {
         rules: Arc<Rules>,
         index: &Index,
         inherited: u64,
-        context: &mut impl Context,
+        context: &impl Context,
     ) -> Self {
         let replicated = Replicated {
             inherited,
@@ -81,7 +72,7 @@ impl Queue {
             }
         }
         queue.reconsider_deadlines();
-        queue.count_bytes(context);
+        queue.doubt_bytes();
         queue
     }
 
@@ -108,60 +99,6 @@ impl Queue {
         self.marks.insert(position, mark);
     }
 
-    /// Counts the body bytes of the ready messages exactly, if the queue limits them. Only extents
-    /// that are partly gone are read for it.
-    pub(super) fn count_bytes(&mut self, context: &mut impl Context) {
-        if self.replicated.is_none() || self.rules.bytes_max.is_none() {
-            return;
-        }
-        let mut bytes = 0;
-        for mut run in self.ready.runs() {
-            while !run.is_empty() {
-                let (known, until) = context.body_bytes(run.clone());
-                bytes += known.unwrap_or_else(|| {
-                    let seen = (run.start..until).filter_map(|at| self.see(at, context));
-                    seen.map(|seen| u64::from(seen.head.body_bytes)).sum()
-                });
-                run.start = until;
-            }
-        }
-        self.ready.bytes = bytes;
-    }
-
-    /// Brings a record into memory, and some of those behind it.
-    pub(super) fn read(&mut self, position: u64, context: &mut impl Context) {
-        let Some(replicated) = &mut self.replicated else {
-            return;
-        };
-        if self.records.bytes() > 2 * HOT_BYTES || self.records.is_fragmented() {
-            self.records = Records::default();
-        }
-        let bytes = replicated.ahead.begin(position);
-        replicated.read_ms = context.now_ms();
-        let until = self.records.next_chunk(position).min(self.next);
-        let (read, wasted) = context.read(position..until, bytes);
-        replicated.wasted_bytes += wasted;
-        replicated
-            .ahead
-            .ended(read.end().unwrap_or(position), bytes);
-        self.records.merge(read);
-    }
-
-    /// False if further reads have to wait for the next call of [`Queue::tend`].
-    #[inline]
-    pub(super) fn may_read(&self) -> bool {
-        (self.replicated.as_ref()).is_none_or(|r| r.wasted_bytes < WASTED_BYTES_MAX)
-    }
-
-    /// Does something whose reads leave those of the rest of the turn as they were.
-    pub(super) fn reading_aside(&mut self, act: impl FnOnce(&mut Self)) {
-        let before = self.replicated.as_ref().map_or(0, |r| r.wasted_bytes);
-        act(self);
-        if let Some(replicated) = &mut self.replicated {
-            replicated.wasted_bytes = before;
-        }
-    }
-
     /// Whether the record of a message that arrives now stays in memory.
     #[inline]
     pub(super) fn keeps_arrivals(&mut self) -> bool {
@@ -176,28 +113,6 @@ impl Queue {
     pub(super) fn put_away(&mut self, position: u64) {
         if self.replicated.is_some() {
             self.records.release(position);
-        }
-    }
-
-    /// Lets go of records that nobody wants. Returns when it will, if it has not.
-    pub(super) fn cool(&mut self, now_ms: u64) -> Option<u64> {
-        let replicated = self.replicated.as_mut()?;
-        let is_wanted = self.consumers.len() > 0 && self.ready.len() + self.unacked > 0;
-        if is_wanted || self.records.bytes() == 0 {
-            return None;
-        }
-        let cool_ms = replicated.read_ms + COOLING_MS;
-        if now_ms < cool_ms {
-            return Some(cool_ms);
-        }
-        (self.records, replicated.ahead) = Default::default();
-        None
-    }
-
-    /// The log has applied that these messages are gone. A read may have brought them back in.
-    pub(crate) fn removed(&mut self, positions: Range<u64>) {
-        if self.replicated.as_ref().is_some_and(|r| r.ahead.has_read()) {
-            self.records.release_run(positions);
         }
     }
 

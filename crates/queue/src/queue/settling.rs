@@ -2,6 +2,7 @@
 //! gone.
 
 use super::holdings::Holding;
+use super::reading::Accuracy;
 use super::{ConsumeError, Context, Queue};
 use crate::cause::Cause;
 use crate::mark::{Mark, Reason, State};
@@ -66,14 +67,17 @@ impl Queue {
         if delayed.is_none() && !self.ready.contains(position, due_ms) {
             return false;
         }
-        let Some(seen) = self.see(position, context) else {
+        let Some((seen, accuracy)) = self.estimate(position, context) else {
             return false;
         };
         match delayed {
             Some(key) => self.undelay(key, seen.head.body_bytes),
             None => drop(self.take_ready(&seen)),
         }
-        self.hold(holder, &seen, context.now_ms());
+        self.hold(holder, (&seen, accuracy), context.now_ms());
+        if accuracy == Accuracy::Estimated {
+            self.doubt_bytes();
+        }
         true
     }
 
@@ -99,11 +103,10 @@ impl Queue {
         }
         self.log_mark(position, mark, cause);
         self.line_up(position, holding.priority, holding.body_bytes, mark);
-        if self.rules.exact_expiry
-            && let Some(seen) = self.see(position, context)
-        {
-            self.watch_deadline(&seen);
+        if holding.accuracy == Accuracy::Estimated {
+            self.doubt_bytes();
         }
+        self.watch_deadline_of(position);
     }
 
     /// The time that a message waits after it came back.

@@ -53,8 +53,11 @@ impl Context for Out {
     fn rules_are_current(&self) -> bool {
         true
     }
-    fn read(&mut self, _: Range<u64>, _: usize) -> (Records, u64) {
-        Default::default()
+    fn read(&mut self, _: &Want) -> Records {
+        Records::default()
+    }
+    fn indexed(&self, _: u64) -> Option<(Head, u64)> {
+        None
     }
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64) {
         (None, positions.end)

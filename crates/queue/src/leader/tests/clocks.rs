@@ -85,6 +85,7 @@ fn a_get_does_not_wait_until_all_deadlines_are_read() {
     rig.publish((0..10_000).map(|number| plain(number).living(60_000)));
     rig.publish([plain(10_000).living(50)]);
     rig.get();
+    rig.around.is_warm = true;
     rig.elect();
     let ask = Ask::Get {
         consumer: GETTER,

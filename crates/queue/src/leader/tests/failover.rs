@@ -61,6 +61,7 @@ fn batches_of_sessions_that_are_over_are_passed_over() {
 #[test]
 fn a_new_leader_waits_for_consumers_and_flags_what_may_have_been_delivered() {
     let mut rig = with_messages(4);
+    rig.around.is_warm = true;
     rig.consume(1, 2, 0);
     assert_eq!(flags(&mut rig), [(1, false), (2, false)]);
     rig.elect();
@@ -114,6 +115,7 @@ fn the_earlier_leader_is_given_up_soon_only_if_its_link_is_silent() {
 #[test]
 fn nothing_is_delivered_before_the_log_says_so_or_without_a_majority() {
     let mut rig = with_messages(2);
+    rig.around.is_warm = true;
     rig.is_stalled = true;
     rig.consume(1, 1, 0);
     assert!(rig.got.is_empty());

@@ -9,3 +9,4 @@ mod planted;
 mod reading;
 mod rig;
 mod rules;
+mod slow_disk;

@@ -176,6 +176,7 @@ fn a_leader_agrees_with_a_naive_queue() {
         let rules = random_rules(&mut random);
         let mut rig =
             [Rig::in_memory, Rig::replicated, Rig::replicated][seed as usize % 3](rules.clone());
+        rig.around.is_warm = seed % 3 == 1;
         let mut naive = Naive {
             rules,
             now_ms: rig.now.wall_ms,

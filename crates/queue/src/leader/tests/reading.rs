@@ -43,11 +43,44 @@ fn stored_messages_out_of_order_are_read_one_by_one() {
 }
 
 #[test]
-fn a_turn_reads_few_entries_out_of_order_and_tells_of_the_waste() {
+fn a_read_takes_few_entries_out_of_order_and_tells_of_the_waste() {
     let mut rig = filled(jittered);
     rig.now.wall_ms += 7000;
     rig.turn(|_, _| ());
+    assert_eq!(rig.around.read_bytes.get(), 0);
+    for _ in 0..3 {
+        rig.read();
+    }
+    (rig.around.read_bytes, rig.out.wasted_bytes) = Default::default();
+    rig.read();
     let read = rig.around.read_bytes.get() as u64;
     assert!((8 << 20..10 << 20).contains(&read), "{read}");
     assert_eq!(rig.out.wasted_bytes, read);
+}
+
+#[test]
+fn messages_that_came_one_by_one_are_read_many_at_once() {
+    for is_stored in [false, true] {
+        let mut rig = Rig::replicated(Rules::default());
+        for number in 0..1000 {
+            rig.publish([plain(number)]);
+        }
+        if is_stored {
+            rig.move_to_store();
+        }
+        rig.consume(1, 0, 0);
+        assert_eq!(rig.delivered().len(), 1000);
+        assert!(rig.reads < 10, "{}", rig.reads);
+    }
+}
+
+#[test]
+fn messages_out_of_order_are_read_many_at_once() {
+    let mut rig = Rig::replicated(Rules::default());
+    rig.publish((0..5000).map(|n| jittered(plain(n))));
+    rig.move_to_store();
+    rig.now.wall_ms += 7000;
+    rig.consume(1, 0, 0);
+    assert_eq!(rig.delivered().len(), 5000);
+    assert!(rig.reads < 100, "{}", rig.reads);
 }

@@ -3,7 +3,7 @@
 use crate::calls::*;
 use crate::entry::record_at;
 use crate::index::{Index, Location};
-use crate::leader::{Definition, Gathering, Leader, Now, Output, Turn, World};
+use crate::leader::{Definition, Gathering, Leader, Now, Output, Read, Source, Turn, World};
 use crate::mark::Reason;
 use crate::numbers::{Counts, Details};
 use crate::refusals::Refusals;
@@ -36,13 +36,21 @@ pub(super) struct Around {
     pub(super) led_before: bool,
     pub(super) heard: u64,
     pub(super) is_unlinked: bool,
+    /// All entries are in memory. Else none is, which is the longer way.
+    pub(super) is_warm: bool,
+    pub(super) is_rotten: bool,
     store: BTreeMap<u64, Bytes>,
     /// Of entries and stored messages.
     pub(super) read_bytes: std::cell::Cell<usize>,
 }
 
 impl Around {
-    fn counted(&self, read: Option<&Bytes>) -> Option<Bytes> {
+    fn read(&self, source: Source) -> Option<Bytes> {
+        let read = match source {
+            Source::Entry(index) => self.log.get(index as usize),
+            Source::Stored(_, position) => self.store.get(&position),
+        };
+        let read = read.filter(|_| !self.is_rotten);
         self.read_bytes
             .update(|sum| sum + read.map_or(0, Bytes::len));
         read.cloned()
@@ -59,12 +67,8 @@ impl World for Around {
         })
     }
 
-    fn entry(&self, index: u64) -> Option<Bytes> {
-        self.counted(self.log.get(index as usize))
-    }
-
-    fn stored(&self, _: QueueId, position: u64) -> Option<Bytes> {
-        self.counted(self.store.get(&position))
+    fn recent(&self, index: u64) -> Option<&Bytes> {
+        self.log.get(index as usize).filter(|_| self.is_warm)
     }
 
     fn heard(&self, _: NodeId) -> Option<u64> {
@@ -91,6 +95,10 @@ pub(super) struct Rig {
     /// Proposed entries wait for [`Rig::commit`].
     pub(super) is_stalled: bool,
     proposed: VecDeque<Bytes>,
+    /// A read waits for [`Rig::read`].
+    pub(super) has_slow_disk: bool,
+    wanted: Option<Read>,
+    pub(super) reads: usize,
     wake: Option<Duration>,
     pub(super) batches: Vec<ShardBatch>,
     /// Refused items, by batch.
@@ -153,6 +161,7 @@ impl Rig {
             .leader
             .end_turn(&mut turn)
             .map(|after| self.now.steady + after);
+        self.wanted = self.wanted.take().or(self.leader.next_read(&turn));
         self.proposed.extend(std::iter::from_fn(|| {
             self.leader.next_entry(self.now.steady)
         }));
@@ -168,6 +177,8 @@ impl Rig {
         for _ in 0..10_000 {
             if !self.is_stalled && !self.proposed.is_empty() {
                 self.commit();
+            } else if !self.has_slow_disk && self.wanted.is_some() {
+                self.read();
             } else if self.wake.is_some_and(|wake| wake <= self.now.steady) {
                 self.turn(|_, _| ());
             } else {
@@ -227,6 +238,20 @@ impl Rig {
         self.turn(|leader, turn| leader.applied((leader.term(), &entry), &effects, turn));
     }
 
+    /// Performs the read that is under way.
+    pub(super) fn read(&mut self) {
+        self.read_while(|_| ());
+    }
+
+    /// Performs the read that is under way, and lets something happen before its contents come.
+    pub(super) fn read_while(&mut self, meanwhile: impl FnOnce(&mut Self)) {
+        let wanted = self.wanted.take().unwrap();
+        let contents = wanted.perform(|source| self.around.read(source));
+        self.reads += 1;
+        meanwhile(self);
+        self.turn(|leader, turn| leader.take_in(&contents, turn));
+    }
+
     /// Time passes. The leader gets the turns that it has asked for, and no others.
     pub(super) fn pass(&mut self, ms: u64) {
         let end = self.now.steady + Duration::from_millis(ms);
@@ -255,7 +280,7 @@ impl Rig {
             refusals,
             self.state.applied(),
         );
-        (self.proposed, self.out, self.is_stalled) = Default::default();
+        (self.proposed, self.wanted, self.out, self.is_stalled) = Default::default();
         let term = (ShardId(0), self.leader.term() + 1);
         let earlier = self.around.led_before.then_some((NODE, self.around.heard));
         let gathering = Gathering::new([NODE].into(), earlier, self.now.steady);

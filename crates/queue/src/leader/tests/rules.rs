@@ -66,6 +66,7 @@ fn a_time_to_live_of_zero_needs_a_consumer_at_once() {
 #[test]
 fn many_that_expire_at_once_do_so_bit_by_bit_and_no_get_sees_one() {
     for mut rig in Rig::both(&Rules::default()) {
+        rig.around.is_warm = true;
         rig.publish(
             (0..10_000)
                 .map(|n| plain(n).living(10))

@@ -1,0 +1,142 @@
+//! What goes on and what waits while a read is under way, and reads that bring nothing.
+
+use super::rig::{GETTER, QUEUE, Rig};
+use crate::Fate;
+use crate::calls::{Answer, Ask};
+use crate::leader::Source;
+use crate::testing::plain;
+use warren_model::rules::{DeadLetters, Overflow};
+use warren_model::{Rules, Settlement};
+
+fn slow(rules: Rules, numbers: impl IntoIterator<Item = u64>) -> Rig {
+    let mut rig = Rig::replicated(rules);
+    rig.has_slow_disk = true;
+    rig.publish(numbers.into_iter().map(plain));
+    rig
+}
+
+fn catch_up(rig: &mut Rig) {
+    rig.has_slow_disk = false;
+    rig.act(|_, _| ());
+}
+
+#[test]
+fn publishes_and_counts_go_on_while_a_consumer_waits_for_the_disk() {
+    let mut rig = slow(Rules::default(), [1, 2]);
+    rig.consume(1, 0, 0);
+    assert_eq!(rig.publish([plain(3)]), Some(vec![]));
+    let count = rig.ask(Ask::Count);
+    assert!(matches!(count, Some(Answer::Counts { messages: 3, .. })));
+    assert_eq!((rig.delivered(), rig.around.read_bytes.get()), (vec![], 0));
+    catch_up(&mut rig);
+    assert_eq!(rig.delivered(), [(1, 1), (1, 2), (1, 3)]);
+}
+
+#[test]
+fn a_get_is_served_before_a_consumer_that_takes_all_that_is_read() {
+    let mut rig = slow(Rules::default(), 1..100);
+    rig.consume(1, 0, 0);
+    assert!(rig.get().is_none() && rig.answers.is_empty());
+    rig.read();
+    assert_eq!(rig.delivered(), [(GETTER, 1)]);
+}
+
+#[test]
+fn a_new_consumer_gets_nothing_that_the_limit_is_about_to_drop() {
+    let rules = Rules {
+        length_max: Some(2),
+        ..Rules::default()
+    };
+    let mut rig = slow(rules, 1..=5);
+    rig.consume(1, 0, 0);
+    catch_up(&mut rig);
+    assert_eq!(rig.delivered(), [(1, 4), (1, 5)]);
+}
+
+#[test]
+fn a_new_leader_refuses_by_bytes_only_when_it_has_counted_them() {
+    let rules = Rules {
+        bytes_max: Some(11),
+        overflow: Overflow::RejectPublish,
+        ..Rules::default()
+    };
+    let mut rig = Rig::replicated(rules);
+    rig.publish([1_000_000_000, 1].map(plain));
+    let long = rig.get().unwrap();
+    rig.settle(&long, Settlement::Accept);
+    rig.has_slow_disk = true;
+    rig.fail_over();
+    // By its extent's average the one byte that is left would be five.
+    assert_eq!(rig.publish([2_000_000_000, 2].map(plain)), None);
+    catch_up(&mut rig);
+    assert_eq!(rig.outcomes.pop_last().unwrap().1, [1]);
+}
+
+#[test]
+fn a_message_that_is_purged_while_it_is_read_is_neither_delivered_nor_kept() {
+    let mut rig = slow(Rules::default(), [1]);
+    rig.consume(1, 0, 0);
+    rig.read_while(|rig| drop(rig.ask(Ask::Purge)));
+    assert_eq!((rig.delivered(), rig.leader.memory_bytes()), (vec![], 0));
+}
+
+#[test]
+fn a_message_that_moves_to_the_store_while_it_is_read_is_found_there() {
+    let mut rig = slow(Rules::default(), [1]);
+    rig.consume(1, 0, 0);
+    rig.around.is_rotten = true;
+    rig.read_while(Rig::move_to_store);
+    rig.around.is_rotten = false;
+    catch_up(&mut rig);
+    assert_eq!(
+        (rig.delivered(), rig.out.unreadable),
+        (vec![(1, 1)], vec![])
+    );
+}
+
+#[test]
+fn an_unreadable_message_is_told_of_and_tried_again_after_a_pause() {
+    let mut rig = Rig::replicated(Rules::default());
+    rig.publish([plain(1)]);
+    rig.around.is_rotten = true;
+    assert!(rig.get().is_none() && rig.get().is_none());
+    assert_eq!(rig.out.unreadable, [Source::Entry(0)]);
+    rig.around.is_rotten = false;
+    rig.pass(1000);
+    assert_eq!(rig.get().unwrap().number, 1);
+}
+
+#[test]
+fn a_deleted_queue_keeps_its_index_until_its_last_dead_letters_are_read() {
+    let rules = Rules {
+        dead_letters: Some(DeadLetters::default()),
+        ..Rules::default()
+    };
+    let mut rig = Rig::replicated(rules);
+    rig.publish([plain(1)]);
+    let got = rig.get().unwrap();
+    rig.pass(2000);
+    rig.has_slow_disk = true;
+    rig.settle(&got, Settlement::Discard);
+    for _ in 0..2 {
+        rig.act(|leader, turn| leader.deleted(QUEUE, turn));
+    }
+    assert!(rig.out.dead_letters.is_empty() && rig.state.queue(QUEUE).is_some());
+    catch_up(&mut rig);
+    assert_eq!(rig.forward(Fate::Taken).len(), 1);
+    assert!(rig.state.queue(QUEUE).is_none());
+}
+
+#[test]
+fn the_age_of_a_stored_message_is_its_neighbours_until_it_is_read() {
+    let mut rig = Rig::replicated(Rules::default());
+    rig.publish([plain(1)]);
+    rig.pass(5000);
+    rig.publish([plain(2)]);
+    rig.move_to_store();
+    rig.get().unwrap();
+    rig.pass(2000);
+    assert_eq!(rig.numbers().1.oldest_age_ms, 7000);
+    rig.pass(2000);
+    assert_eq!(rig.numbers().1.oldest_age_ms, 4000);
+}
