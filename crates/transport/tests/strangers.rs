@@ -89,6 +89,29 @@ async fn whoever_falls_silent_keeps_no_node_out() {
 }
 
 #[tokio::test]
+async fn a_dialler_is_first_asked_to_prove_its_address() {
+    /// The bits of a packet's first byte that say "long header, Retry" (RFC 9000, 17.2.5).
+    const RETRY: u8 = 0b1011_0000;
+    let ca = Ca::new();
+    let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
+    let (stranger, node) = (
+        stranger(&ca, &["alice"], &[ClientAuth]),
+        a.transport.local_address(),
+    );
+    let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let _dialling = stranger.connect(relay.local_addr().unwrap(), SERVER_NAME);
+    let mut datagram = vec![0; 65_536];
+    loop {
+        let (len, from) = relay.recv_from(&mut datagram).await.unwrap();
+        if from == node {
+            break;
+        }
+        relay.send_to(&datagram[..len], node).await.unwrap();
+    }
+    assert_eq!(datagram[0] & RETRY, RETRY);
+}
+
+#[tokio::test]
 async fn a_certificate_of_the_ca_that_is_no_nodes_opens_nothing() {
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
