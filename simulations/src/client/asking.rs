@@ -3,15 +3,35 @@
 
 use super::{Client, Outcome, short};
 use warren_client::{Answer, request};
-use warren_protocol::{OwnedTable, QueueDeclare, QueueDelete, QueuePurge, Table};
+use warren_protocol::{ExchangeDeclare, OwnedTable, QueueDeclare, QueueDelete, QueuePurge, Table};
 
 impl Client {
     /// Declares a durable queue with arguments.
     pub async fn declare_with(&mut self, queue: &str, arguments: &OwnedTable) -> Outcome<()> {
+        self.declare_as(queue, true, arguments).await
+    }
+
+    /// Declares a queue with arguments.
+    pub(crate) async fn declare_as(
+        &mut self,
+        queue: &str,
+        durable: bool,
+        arguments: &OwnedTable,
+    ) -> Outcome<()> {
         let arguments = arguments.to_bytes();
         let declare = QueueDeclare {
             arguments: Table::parse(&arguments).unwrap_or_default(),
-            ..request::declare_queue(queue, true)
+            ..request::declare_queue(queue, durable)
+        };
+        self.call(declare).await
+    }
+
+    /// Declares a durable exchange that delays messages, and then routes as a fanout.
+    pub(crate) async fn declare_delaying(&mut self, exchange: &str) -> Outcome<()> {
+        let arguments = OwnedTable::from_iter([("x-delayed-type", "fanout")]).to_bytes();
+        let declare = ExchangeDeclare {
+            arguments: Table::parse(&arguments).unwrap_or_default(),
+            ..request::declare_exchange(exchange, "x-delayed-message", true)
         };
         self.call(declare).await
     }

@@ -26,6 +26,8 @@ pub(crate) struct Promise {
     pub(crate) is_punctual: bool,
     /// Refused messages are dead-lettered, and no others.
     pub(crate) refused_die: bool,
+    /// A fault may cost messages, or refuse one that has arrived. Both count only in calm.
+    pub(crate) may_lose: bool,
     /// The queue refuses publishes beyond this.
     pub(crate) limit: Option<Limit>,
 }
@@ -158,6 +160,9 @@ impl Rules {
         }
         deadline.came(id, now)?;
         match (is_taken, is_dead && self.promise.refused_die) {
+            (Some(false), false) if self.promise.may_lose => {
+                Breach::in_calm(deadline.asked, format!("{id} was refused, and delivered"))
+            }
             (Some(false), false) => Breach::always(format!("{id} was refused, and delivered")),
             (Some(true), true) => Breach::always(format!("{id} was confirmed, and dead-lettered")),
             // A message that was held for a while did not count for the limit then.
@@ -200,13 +205,14 @@ impl Rules {
         let is_due = |sent: &Sent| sent.is_taken == Some(true) || self.promise.refused_die;
         self.outstanding()
             .filter(|(_, sent)| self.promise.is_punctual && !self.is_withheld && is_due(sent))
-            .try_for_each(|(id, sent)| match sent.is_taken {
+            .try_for_each(|(id, sent)| {
                 // A publish is also refused for want of a leader, and is in no queue then.
-                Some(false) => sent.deadline.had_not_come(id, at).map_err(|late| Breach {
-                    calm_from: Some(sent.deadline.asked),
+                let may_be_lost = self.promise.may_lose || sent.is_taken == Some(false);
+                let since = may_be_lost.then_some(sent.deadline.asked);
+                sent.deadline.had_not_come(id, at).map_err(|late| Breach {
+                    calm_from: since.or(late.calm_from),
                     ..late
-                }),
-                Some(true) | None => sent.deadline.had_not_come(id, at),
+                })
             })
     }
 

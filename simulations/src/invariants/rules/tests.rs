@@ -99,3 +99,11 @@ fn withheld_messages_do_not_come_and_are_late_only_after_their_release() {
     rules.released(at(9));
     assert!(rules.emptied(at(10)).is_ok() && rules.emptied(at(11)).is_err());
 }
+
+#[test]
+fn a_queue_that_may_lose_messages_answers_for_them_only_in_calm_since_their_publish() {
+    let mut rules = trial(|promise| (promise.may_lose, promise.is_punctual) = (true, true));
+    let verdicts = [rules.emptied(at(9)), arrive(&mut rules, 5, DEAD, 9)];
+    let calm_from = verdicts.map(|verdict| verdict.unwrap_err().calm_from);
+    assert_eq!(calm_from, [Some(at(0)); 2]);
+}

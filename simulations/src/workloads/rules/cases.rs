@@ -18,6 +18,13 @@ pub(super) enum Case {
     ExactExpiry,
     /// Each message has its own delay.
     Delay,
+    /// The same, through an exchange of the type `x-delayed-message`.
+    DelayingExchange,
+    /// The queue is not durable.
+    TtlInMemory,
+    /// Dead letters count for the length of their queue until their target has them.
+    AtLeastOnce,
+    AtMostOnce,
     /// The time to live comes when the messages are there.
     Policy,
     Rejection,
@@ -38,15 +45,21 @@ pub(super) enum Case {
     Pause,
     /// A commit stands for a confirm, and a rollback for a refusal.
     Transactions,
+    /// Some acknowledgements are rolled back, and their messages have to come again.
+    RolledBackAcks,
 }
 
 use Case::*;
 
 impl Case {
-    pub(super) const ALL: [Self; 18] = [
+    pub(super) const ALL: [Self; 23] = [
         Ttl,
         ExactExpiry,
         Delay,
+        DelayingExchange,
+        TtlInMemory,
+        AtLeastOnce,
+        AtMostOnce,
         Policy,
         Rejection,
         DeliveryLimit,
@@ -62,6 +75,7 @@ impl Case {
         QuorumPriorities,
         Pause,
         Transactions,
+        RolledBackAcks,
     ];
 
     /// The arguments of its queues. Messages are published to the first, and the dead letters of
@@ -75,8 +89,17 @@ impl Case {
         let quorum = || named("x-queue-type", "quorum");
         let refusing = |mut limit: OwnedTable| limit.put("x-overflow", "reject-publish").clone();
         let passing_on = || length(1).put("x-overflow", "reject-publish-dlx").clone();
+        let by_strategy = |strategy: &str| {
+            let mut queue = refusing(length(20));
+            queue.put("x-queue-type", "quorum");
+            queue.put("x-message-ttl", WAIT_MS);
+            queue.put("x-dead-letter-strategy", strategy);
+            vec![queue, plain()]
+        };
         match self {
-            Ttl => vec![with("x-message-ttl", WAIT_MS), plain()],
+            AtLeastOnce => by_strategy("at-least-once"),
+            AtMostOnce => by_strategy("at-most-once"),
+            Ttl | TtlInMemory => vec![with("x-message-ttl", WAIT_MS), plain()],
             ExactExpiry => vec![named("x-expiry", "exact"), plain()],
             Policy | Rejection => vec![plain(), plain()],
             DeliveryLimit => vec![quorum().put("x-delivery-limit", 1).clone(), plain()],
@@ -89,23 +112,29 @@ impl Case {
             RejectPublishDlx => vec![passing_on(), plain()],
             ClassicPriorities => vec![with("x-max-priority", PRIORITY_MAX.into())],
             QuorumPriorities => vec![quorum()],
-            Delay | Pause | Transactions => vec![plain()],
+            Delay | DelayingExchange | Pause | Transactions | RolledBackAcks => vec![plain()],
         }
     }
 
     pub(super) fn promise(self) -> Promise {
         let (order, limit) = match self {
-            Ttl | Policy | DropHead => (Order::OfDeaths, None),
+            Ttl | TtlInMemory | AtLeastOnce | AtMostOnce | Policy | DropHead => {
+                (Order::OfDeaths, None)
+            }
             ClassicPriorities | QuorumPriorities | Pause | Transactions => (Order::OfQueue, None),
             RejectPublish | RejectPublishDlx => (Order::Any, Some(Limit::Messages(1))),
             RejectBytes => (Order::Any, Some(Limit::Bytes(BYTES_MAX.into()))),
             ExactExpiry | Delay | Rejection | DeliveryLimit | DropBytes | FullTarget | PassedOn
-            | Parking => (Order::Any, None),
+            | Parking | DelayingExchange | RolledBackAcks => (Order::Any, None),
         };
         Promise {
             order,
             limit,
-            is_punctual: !matches!(self, Rejection | DeliveryLimit | FullTarget | Parking),
+            is_punctual: !matches!(
+                self,
+                Rejection | DeliveryLimit | FullTarget | Parking | RolledBackAcks
+            ),
+            may_lose: matches!(self, TtlInMemory | AtMostOnce),
             refused_die: self == RejectPublishDlx,
         }
     }
@@ -118,6 +147,10 @@ impl Case {
     /// Whether messages are taken only when all are published.
     pub(super) fn piles_up(self) -> bool {
         self.has_priorities() || self == Parking
+    }
+
+    pub(super) fn is_transacted(self) -> bool {
+        matches!(self, Transactions | RolledBackAcks)
     }
 
     fn has_priorities(self) -> bool {
@@ -143,9 +176,9 @@ impl Case {
 
     /// Draws the time that a message takes to its end.
     pub(super) fn span(self, worker: &mut Worker) -> Duration {
-        if matches!(self, ExactExpiry | Delay) {
+        if matches!(self, ExactExpiry | Delay | DelayingExchange) {
             Duration::from_millis(1 + worker.below(2 * WAIT_MS as usize) as u64)
-        } else if matches!(self, Ttl | Policy) {
+        } else if matches!(self, Ttl | TtlInMemory | AtLeastOnce | AtMostOnce | Policy) {
             WAIT
         } else {
             Duration::ZERO

@@ -94,7 +94,7 @@ pub(super) async fn timeout(trial: &Trial, worker: &mut Worker) -> Outcome {
     client.close().await
 }
 
-/// A rejected message pauses, the second time for twice as long. The pause is not short while the
+/// A rejected message pauses, the second time for twice as long or by a multiplier. The pause is not short while the
 /// client's node has no fault, and not long in calm.
 pub(super) async fn delayed_retry(trial: &Trial, worker: &mut Worker) -> Outcome {
     const EVENT: &str = "the rejected message";
@@ -103,18 +103,22 @@ pub(super) async fn delayed_retry(trial: &Trial, worker: &mut Worker) -> Outcome
         .put("x-queue-type", "quorum")
         .put("x-delayed-retry-type", "failed")
         .put("x-delayed-retry-min", WAIT_MS)
-        .put("x-delayed-retry-max", 2 * WAIT_MS);
+        .put("x-delayed-retry-max", 3 * WAIT_MS);
+    let multiplier = *worker.pick(&[None, Some(3_u16)]);
+    if let Some(multiplier) = multiplier {
+        arguments.put("x-delayed-retry-multiplier", i32::from(multiplier));
+    }
     let (mut client, oracle) = (trial.client(worker, &arguments).await?, &trial.oracle);
     let since = oracle.now();
     client.publish_and_wait("", &trial.queue).await?;
     let Some(mut held) = client.get(&trial.queue, false).await? else {
         return client.close().await;
     };
-    for failures in 1..=2 {
+    for times in [1, multiplier.map_or(2, u32::from)] {
         let deadline = Deadline {
             asked: oracle.now(),
             answered: Some(oracle.now()),
-            span: failures * WAIT,
+            span: times * WAIT,
         };
         client.requeue(held.tag).await?;
         held = loop {

@@ -1,8 +1,8 @@
 //! Publishes for a while, and follows each message to the queue that it ends in.
 
-use super::{Case, Outcome, POLL, Trial};
+use super::{Case, Outcome, POLL, Trial, WAIT};
 use crate::client::{Client, Event, Incoming};
-use crate::invariants::{Arrival, Breach, Rules};
+use crate::invariants::{Arrival, Breach, Deadline, Rules};
 use crate::message::MessageId;
 use crate::operator::{Action, operate};
 use crate::workloads::Worker;
@@ -61,17 +61,20 @@ impl<'a> Journey<'a> {
         while oracle.now() < self.publishes_until {
             self.publish(worker, &mut client).await?;
             if !self.case.piles_up() {
-                self.take(&mut client).await?;
+                self.take(worker, &mut client).await?;
             }
             worker.think().await;
         }
-        while let Some(id) = self.seen.missing() {
+        let all_late = self.publishes_until + WAIT + 2 * Deadline::LATE_MAX;
+        while let Some(id) = self.seen.missing()
+            && !(self.case.promise().may_lose && oracle.now() > all_late)
+        {
             if oracle.is_calm_for(CALM) && oracle.now() > self.publishes_until + CALM {
                 let what = format!("{id} was confirmed, and never came");
                 self.trial.judge(Breach::always(what));
             }
             self.release(worker, &mut client).await?;
-            self.take(&mut client).await?;
+            self.take(worker, &mut client).await?;
             tokio::time::sleep(POLL).await;
         }
         client.close().await
@@ -82,12 +85,18 @@ impl<'a> Journey<'a> {
         let mut client = worker.connect_to(node).await?;
         let missing = usize::from(self.case == Case::Parking);
         for (queue, arguments) in self.queues.iter().rev().skip(missing) {
-            client.declare_with(queue, arguments).await?;
+            let is_in_memory = self.case == Case::TtlInMemory && *queue == self.trial.queue;
+            client.declare_as(queue, !is_in_memory, arguments).await?;
+        }
+        if self.case == Case::DelayingExchange {
+            let name = &self.trial.queue;
+            client.declare_delaying(name).await?;
+            client.bind(name, name, "").await?;
         }
         if self.case == Case::Pause && self.seen.is_withheld {
             operate(&worker.cluster, node, &self.trial.queue, Action::Pause).await?;
         }
-        if self.case == Case::Transactions {
+        if self.case.is_transacted() {
             client.transact().await?;
         } else {
             client.confirm().await?;
@@ -98,11 +107,16 @@ impl<'a> Journey<'a> {
     /// Has several batches under way, so that a leader is likely to die with one.
     async fn publish(&mut self, worker: &mut Worker, client: &mut Client) -> Outcome {
         let (mut ids, oracle) = (Vec::new(), &self.trial.oracle);
+        if self.case == Case::TtlInMemory {
+            // It goes with its node.
+            let (queue, arguments) = &self.queues[0];
+            client.declare_as(queue, false, arguments).await?;
+        }
         for _ in 0..=worker.below(8) {
             ids.push(self.publish_one(worker, client).await?);
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        if self.case == Case::Transactions {
+        if self.case.is_transacted() {
             let commits = worker.chance(0.7);
             client.end_transaction(commits).await?;
             self.seen.confirmed(&ids, commits, oracle.now());
@@ -124,21 +138,24 @@ impl<'a> Journey<'a> {
     ) -> Outcome<MessageId> {
         let (priority, span) = (self.case.priority(worker), self.case.span(worker));
         let span_ms = span.as_millis().to_string();
-        let delay = OwnedTable::new()
-            .put("x-delivery-delay", &*span_ms)
-            .to_bytes();
+        let (exchange, header) = if self.case == Case::DelayingExchange {
+            (&*self.trial.queue, "x-delay")
+        } else {
+            ("", "x-delivery-delay")
+        };
+        let delay = OwnedTable::new().put(header, &*span_ms).to_bytes();
         let properties = Properties {
             priority,
             expiration: (self.case == Case::ExactExpiry).then(|| ShortStr::truncated(&span_ms)),
             headers: Table::parse(&delay)
                 .ok()
-                .filter(|_| self.case == Case::Delay),
+                .filter(|_| matches!(self.case, Case::Delay | Case::DelayingExchange)),
             ..Properties::default()
         };
         let (id, now) = (client.next_id(), self.trial.oracle.now());
         self.seen.published(id, priority.unwrap_or(0), span, now);
         client
-            .publish_with("", &self.trial.queue, false, properties)
+            .publish_with(exchange, &self.trial.queue, false, properties)
             .await
     }
 
@@ -161,11 +178,15 @@ impl<'a> Journey<'a> {
     }
 
     /// Takes what has come to its end, then lets more die where that takes a client.
-    async fn take(&mut self, client: &mut Client) -> Outcome {
+    async fn take(&mut self, worker: &mut Worker, client: &mut Client) -> Outcome {
         let (trial, began) = (self.trial, self.trial.oracle.now());
         let ends = self.queues.iter().enumerate();
         for (place, (queue, _)) in ends.skip(self.case.all_die().into()) {
             while let Some(got) = client.get(queue, false).await? {
+                if self.case == Case::RolledBackAcks && worker.chance(0.3) {
+                    roll_back_ack(client, got.tag).await?;
+                    continue;
+                }
                 trial.judge(id_of(&got).and_then(|id| {
                     let arrival = Arrival {
                         id,
@@ -178,7 +199,7 @@ impl<'a> Journey<'a> {
             }
         }
         trial.judge(self.seen.emptied(began));
-        if self.case == Case::Transactions {
+        if self.case.is_transacted() {
             client.end_transaction(true).await?;
         }
         if matches!(self.case, Case::Rejection | Case::DeliveryLimit) {
@@ -193,6 +214,15 @@ impl<'a> Journey<'a> {
         }
         Ok(())
     }
+}
+
+/// The message is still held after the rollback, and goes back to its queue then.
+async fn roll_back_ack(client: &mut Client, tag: u64) -> Outcome {
+    client.end_transaction(true).await?;
+    client.ack(tag, false).await?;
+    client.end_transaction(false).await?;
+    client.requeue(tag).await?;
+    client.end_transaction(true).await
 }
 
 fn id_of(got: &Incoming) -> Result<MessageId, Breach> {
