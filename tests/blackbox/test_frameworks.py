@@ -65,19 +65,30 @@ def test_celery_retries_and_joins_through_its_delay_queues(cluster, tmp_path):
 
 
 def delay_as_symfony(ch, queue, job):
+    """A job with a `DelayStamp` goes on to the transport's exchange."""
+    send_as_symfony(ch, f"delay_{queue}__{DELAY_MS}_delay", queue, "", job)
+
+
+def retry_as_symfony(ch, queue, job):
+    """A job that has failed is published anew with the headers that it came with, and goes on to its own queue alone."""
+    delay = f"delay_{queue}_{queue}_{DELAY_MS}_retry"
+    death = {"count": 1, "reason": "expired", "queue": delay, "exchange": "delays", "routing-keys": [delay]}
+    send_as_symfony(ch, delay, "", queue, job, headers={"x-death": [death]})
+
+
+def send_as_symfony(ch, delay, exchange, key, job, headers=None):
     """Messenger's AMQP transport declares and binds its delay queue before each publish."""
-    delay = f"delay_{queue}__{DELAY_MS}_delay"
-    ch.queue_declare(delay, arguments=delaying(DELAY_MS + 10_000, queue, ""))
+    ch.queue_declare(delay, arguments=delaying(DELAY_MS + 10_000, exchange, key))
     ch.queue_bind(delay, "delays", delay)
-    assert ch.routed("delays", delay, job, properties=PERSISTENT)
+    assert ch.routed("delays", delay, job, properties=PERSISTENT, headers=headers)
 
 
 def delay_as_laravel(ch, queue, job):
-    """Its RabbitMQ queue looks for the job's queue and declares its delay queue before each publish."""
+    """Its RabbitMQ queue looks for the job's queue, and declares its delay queue before each publish."""
     delay = f"{queue}.delay.{DELAY_MS}"
     ch.exists(queue)
     ch.queue_declare(delay, arguments=delaying(2 * DELAY_MS, "", queue))
-    assert ch.routed("", delay, job, properties=PERSISTENT)
+    assert ch.routed("", delay, job, properties=PERSISTENT, headers={"laravel": {"attempts": 0}})
 
 
 def delaying(expires_ms, exchange, key):
@@ -98,7 +109,7 @@ def test_delay_queues_hand_on_while_they_are_declared_again_and_then_go_away(clu
             ch.consume(queue, queue, no_ack=True)
         for number, meanwhile in enumerate([cluster.kill, cluster.start, lambda _: None]):
             due = {}
-            for queue, delay in itertools.product(queues, [delay_as_symfony, delay_as_laravel]):
+            for queue, delay in itertools.product(queues, [delay_as_symfony, retry_as_symfony, delay_as_laravel]):
                 job = f"{number} {delay.__name__}".encode()
                 due[queue, job] = time.monotonic() + DELAY_MS / 1000
                 delay(ch, queue, job)
