@@ -88,7 +88,8 @@ export async function post(target, body = {}) {
  */
 export async function put(target, body) {
   const idle = (await send("PUT", target, body)).headers.get("warren-without-effect");
-  return idle ? `Saved, but without effect: ${idle}` : "Saved.";
+  const names = idle?.split(",").map(decodeURIComponent).join(", ");
+  return names ? `Saved, but without effect: ${names}` : "Saved.";
 }
 
 /**
