@@ -19,3 +19,13 @@ export function served({ members, placements }) {
 
 /** @param {Ring | undefined} ring Only monitors see it. */
 export const unled = (ring) => (ring ? served(ring).filter(({ leader }) => !leader).length : 0);
+
+/**
+ * A node counts as drained from the operator's word on, long before it may be stopped.
+ * @param {Ring | undefined} ring @param {string} node
+ */
+export function holdsShards(ring, node) {
+  const isThere = (/** @type {Placement} */ { leader, replicas }) =>
+    leader === node || replicas?.includes(node);
+  return !!ring && (ring.placements.some(isThere) || ring.moves.some(({ from }) => from === node));
+}

@@ -4,7 +4,7 @@ import { h } from "../lib/dom.js";
 /** @import { History, Member, Overview, Ring } from "../api.js" */
 import { bytes, counted, number, rate } from "../lib/format.js";
 import { session } from "../lib/session.js";
-import { unled } from "../lib/shards.js";
+import { holdsShards, unled } from "../lib/shards.js";
 import { address } from "../lib/view.js";
 import { link, notice } from "./widgets.js";
 
@@ -32,7 +32,7 @@ export const CHECKS = [
 export function problems(findings) {
   const all = [
     ...ofCluster(findings),
-    ...findings.nodes.flatMap((node) => [...ofNode(node, findings.nodes)]),
+    ...findings.nodes.flatMap((node) => [...ofNode(node, findings)]),
     ...ofMessages(findings),
   ];
   all.sort((a, b) => Number(b.matches(".bad")) - Number(a.matches(".bad")));
@@ -40,6 +40,15 @@ export function problems(findings) {
     ? "Every node runs, every shard has a leader, and no publisher is blocked."
     : "This node serves clients, and no publisher is blocked.";
   return all.length ? all : [notice("good", "All is well", well)];
+}
+
+/** @param {number} shards */
+export function unledNotice(shards) {
+  return notice(
+    "bad",
+    `${counted(shards, "shard")} without a leader`,
+    "Their queues take and give nothing. If that lasts, start the nodes that are down: a shard needs a majority of its replicas.",
+  );
 }
 
 /** @param {Findings} findings */
@@ -56,12 +65,7 @@ function* ofCluster({ checks: [unhealthy, alarm, expiry], nodes, ring, overview 
       "You have permissions in no virtual host",
       "Queues and exchanges stay hidden from you until an administrator gives you some.",
     );
-  if (unled(ring))
-    yield notice(
-      "bad",
-      `${counted(unled(ring), "shard")} without a leader`,
-      "Their queues take and give nothing. If that lasts, start the nodes that are down: a shard needs a majority of its replicas.",
-    );
+  if (unled(ring)) yield unledNotice(unled(ring));
   if (expiry)
     yield notice(
       "warn",
@@ -84,8 +88,8 @@ function* ofCluster({ checks: [unhealthy, alarm, expiry], nodes, ring, overview 
     );
 }
 
-/** @param {Member} node @param {Member[]} nodes */
-function* ofNode(node, nodes) {
+/** @param {Member} node @param {Findings} findings */
+function* ofNode(node, { nodes, ring, checks: [unhealthy] }) {
   const { name } = node;
   if (!node.running) {
     yield notice(
@@ -107,7 +111,8 @@ function* ofNode(node, nodes) {
       `${name} is low on disk: publishers are blocked`,
       `Make room until more than ${bytes(node.disk_free_limit)} are free.`,
     );
-  if (!node.serves_clients)
+  // Of the node that is asked, its own reason has been told.
+  if (!node.serves_clients && !(unhealthy && name === session.node))
     yield notice(
       "warn",
       `${name} is catching up or cut off`,
@@ -119,7 +124,13 @@ function* ofNode(node, nodes) {
       `${name} is running out of file descriptors`,
       "Raise its limit of open files, or look for clients that leak connections.",
     );
-  if (node.being_drained)
+  if (node.being_drained && holdsShards(ring, name))
+    yield notice("warn", `${name} is being drained`, [
+      "Keep it running until its shards have left. The ",
+      link("ring"),
+      " shows their moves.",
+    ]);
+  else if (node.being_drained)
     yield notice(
       "warn",
       `${name} is drained`,

@@ -46,7 +46,8 @@ export const exchangeLink = (vhost, name) => link("exchanges", vhost, exchangeNa
 /** @param {string} [name] */
 export function state(name = "unknown") {
   const isWell = ["running", "leader", "follower", "active"].includes(name);
-  return h("span", `state ${isWell ? "good" : name === "down" ? "bad" : "warn"}`, name);
+  const isBad = ["down", "alarm"].includes(name);
+  return h("span", `state ${isWell ? "good" : isBad ? "bad" : "warn"}`, name);
 }
 
 /** @param {Record<string, Content>} all Those that are false are left out. */

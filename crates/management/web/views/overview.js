@@ -1,12 +1,12 @@
 // The first view: troubles, traffic, nodes and the busiest queues.
 
-/** @import { History, Listener, Load, Member, Totals } from "../api.js" */
+/** @import { History, Member, Ring, Totals } from "../api.js" */
 /** @import { Findings } from "../parts/problems.js" */
 import { get, path, Refusal } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, counted, duration, number } from "../lib/format.js";
 import { has, scope, session } from "../lib/session.js";
-import { unled } from "../lib/shards.js";
+import { holdsShards, unled } from "../lib/shards.js";
 import { View } from "../lib/view.js";
 import { CHECKS, problems } from "../parts/problems.js";
 import { table, vhostColumn } from "../parts/table.js";
@@ -48,7 +48,7 @@ export class OverviewView extends View {
         h(
           "div",
           "columns narrow",
-          nodes.map((node) => nodeCard(node, overview.listeners ?? [], history.loads[node.name])),
+          nodes.map((node) => nodeCard(node, data)),
         ),
       card("Busiest queues", busiest(history)),
     ];
@@ -66,10 +66,11 @@ async function failureOf(check) {
   }
 }
 
-/** @param {Member} node @param {Listener[]} listeners @param {Load} [load] */
-function nodeCard(node, listeners, load) {
+/** @param {Member} node @param {Findings} findings */
+function nodeCard(node, { overview: { listeners = [] }, history, ring }) {
   if (!node.running) return card(node.name, empty("It does not answer."), state("down"));
   const links = node.cluster_links.map(({ name }) => name).sort();
+  const load = history.loads[node.name];
   const used = load?.processors_used;
   const body = facts({
     Load: gauge(
@@ -100,12 +101,15 @@ function nodeCard(node, listeners, load) {
       ),
     Uptime: duration(node.uptime),
   });
-  const isBlocked = node.mem_alarm || node.disk_free_alarm;
-  return card(
-    node.name,
-    body,
-    state(isBlocked ? "alarm" : node.being_drained ? "drained" : "running"),
-  );
+  return card(node.name, body, state(condition(node, ring)));
+}
+
+/** @param {Member} node It runs. @param {Ring | undefined} ring */
+function condition(node, ring) {
+  if (node.mem_alarm || node.disk_free_alarm) return "alarm";
+  if (!node.serves_clients) return "not serving";
+  if (node.being_drained) return holdsShards(ring, node.name) ? "draining" : "drained";
+  return "running";
 }
 
 /** @param {string} words @param {number} value @param {number} max */
