@@ -5,6 +5,8 @@ import { svg } from "../lib/dom.js";
 
 /** More shards than these have no room for their numbers. */
 const NUMBERED_MAX = 64;
+/** Up to so many have room for numbers that can be read on a phone. */
+const ROOMY_MAX = 32;
 
 /**
  * @typedef {object} Scene
@@ -21,7 +23,12 @@ export function ringPicture(scene) {
   const [big, small] = scene.caption;
   return svg(
     "svg",
-    { class: "ring", viewBox: "-220 -220 440 440", role: "img", "aria-label": `${big} ${small}` },
+    {
+      class: scene.shards.length <= ROOMY_MAX ? "ring roomy" : "ring",
+      viewBox: "-220 -220 440 440",
+      role: "img",
+      "aria-label": `${big} ${small}`,
+    },
     scene.shards.map((placement) => sector(placement, scene)),
     svg("text", { class: "big", y: -10 }, big),
     svg("text", { y: 26 }, small),
@@ -50,7 +57,7 @@ function sector({ shard, leader, replicas }, { shards, marks, dimsOthers, isUp, 
     svg(
       "title",
       {},
-      `Shard ${shard}: led by ${leader ?? "nobody"}, replicas on ${replicas?.join(", ")}`,
+      `Shard ${shard}: led by ${leader ?? "nobody"}, replicas on ${replicas?.join(", ") ?? "no node yet"}`,
     ),
     arc(176, 40, tone(leader)),
     followers.map((node, place) => arc(148 - 11 * place, 7, isUp(node) ? tone(node) : "absent")),

@@ -5,8 +5,9 @@
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { counted, number } from "../lib/format.js";
-import { served } from "../lib/shards.js";
+import { served, unled } from "../lib/shards.js";
 import { View } from "../lib/view.js";
+import { unledNotice } from "../parts/problems.js";
 import { ringPicture } from "../parts/ring-picture.js";
 import { table } from "../parts/table.js";
 import { badge, button, card, heading, notice } from "../parts/widgets.js";
@@ -44,6 +45,7 @@ export class RingView extends View {
     const legend = `The wide band is the leader, the thin ones are its followers. A dot marks ${whatIf ? "today's leader" : "a move"}.`;
     return [
       heading("Ring", "Every durable queue lives in a shard, whose leader serves it."),
+      unled(ring) > 0 && unledNotice(unled(ring)),
       h(
         "div",
         "columns top",
@@ -105,22 +107,28 @@ function movesOf(now, { leaders }) {
 function verdict({ event, leaders, cluster_has_majority, queues_lost, connections_lost }) {
   if (!cluster_has_majority)
     return notice("bad", "The cluster would stand still", "No majority of its nodes would be up.");
-  const unled = leaders.filter((leader) => !leader).length;
+  const lost = leaders.filter((leader) => !leader).length;
   const cost =
     event === "return"
       ? "The node takes its shards back as it catches up."
       : `${counted(connections_lost, "connection")} would break, and ${counted(queues_lost, "queue")} in its memory would be lost.`;
-  if (unled) return notice("bad", `${counted(unled, "shard")} would have no majority`, cost);
+  if (lost) return notice("bad", `${counted(lost, "shard")} would have no majority`, cost);
   return notice(queues_lost ? "warn" : "good", "Every durable queue would be served", cost);
 }
 
 /** @param {Move[]} moves */
 function movesTable(moves) {
   const alike = Map.groupBy(moves, ({ what, from, to }) => JSON.stringify([what, from, to]));
+  const none = (/** @type {Move} */ { what }) => (what === "leadership" ? "nobody" : "–");
   return table([...alike.values()], "Nothing.", [
-    { title: "What", cell: ([move]) => move.what },
-    { title: "From", cell: ([move]) => move.from ?? "–" },
-    { title: "To", cell: ([move]) => move.to ?? "–" },
+    { title: "What", cell: ([move]) => kindOf(move) },
+    { title: "From", cell: ([move]) => move.from ?? none(move) },
+    { title: "To", cell: ([move]) => move.to ?? none(move) },
     { title: "Shards", cell: (all) => all.map(({ shard }) => shard).join(", ") },
   ]);
+}
+
+/** @param {Move} move A replica's arrival and its departure are moves of their own. */
+function kindOf({ what, to }) {
+  return what === "replica" ? `${to ? "new" : "old"} replica` : what;
 }
