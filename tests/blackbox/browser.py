@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import Any
 from urllib.parse import quote
 
 from playwright.sync_api import Locator, Page, expect
@@ -39,6 +40,17 @@ class Tab:
         address = "#/" + "/".join(quote(name, safe="") for name in names)
         self.page.evaluate("to => location.hash === to || new Promise(done => { onhashchange = () => done(); location.hash = to; })", address)
         expect(self.main.locator("h1")).to_be_visible()
+
+    def refresh(self) -> None:
+        """Makes the view ask the node now, as coming back to its tab does."""
+        self.page.evaluate("dispatchEvent(new Event('visibilitychange'))")
+
+    def pretend(self, target: str, answer: Any) -> None:
+        """Replaces an answer of the API from now on, for a state that nodes leave too soon or take too long to reach."""
+        self.page.route(f"{self.origin}api/{target}", lambda route: route.fulfill(json=answer))
+
+    def notice(self, title: str | re.Pattern[str]) -> Locator:
+        return self.main.locator(".notice").filter(has=self.page.get_by_text(title, exact=True))
 
     def card(self, title: str) -> Locator:
         return self.page.get_by_role("region", name=title, exact=True)

@@ -223,6 +223,15 @@ class OwnCluster(Warren):
         """The number of the metadata group's leader, as a node sees it."""
         return self.number_of(eventually(lambda: self.view(node)["leader"], 10, "a leader is known"))
 
+    def settle(self, replicas: int = 3) -> None:
+        """Waits until every shard has a leader and so many replicas, and nothing moves."""
+
+        def has_settled() -> bool:
+            ring = self.api(1).get("ring")
+            return not ring["moves"] and all(shard["leader"] and len(shard["replicas"] or []) == replicas for shard in ring["placements"])
+
+        eventually(has_settled, 60, "all shards have their replicas and leaders")
+
     def number_of(self, name: str) -> int:
         return [node.name for node in self.nodes].index(name) + 1
 

@@ -1,4 +1,4 @@
-"""Fixtures of the web page's tests. Each file has a cluster and a Chromium of its own; screenshots go to `target/screenshots`."""
+"""Fixtures of the web page's tests. The files share a cluster and a Chromium; screenshots go to `target/screenshots`."""
 
 from __future__ import annotations
 
@@ -6,22 +6,19 @@ import shutil
 from typing import Any, Callable, Iterator
 
 import pytest
-from playwright.sync_api import Browser, sync_playwright
+from playwright.sync_api import Browser, Page, sync_playwright
 
 from browser import Tab
 from own import OwnCluster, own_cluster
-from targets import Api, eventually
+from targets import Api
+
+WIDE = {"width": 1360, "height": 860}
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnCluster]:
     with own_cluster(tmp_path_factory.mktemp("page")) as cluster:
-
-        def has_settled() -> bool:
-            ring = cluster.api(1).get("ring")
-            return not ring["moves"] and all(shard["leader"] and len(shard["replicas"] or []) == 3 for shard in ring["placements"])
-
-        eventually(has_settled, 60, "all shards have their replicas and leaders")
+        cluster.settle()
         yield cluster
 
 
@@ -30,8 +27,16 @@ def api(cluster: OwnCluster) -> Api:
     return cluster.api(1)
 
 
+@pytest.fixture
+def vhost(api: Api) -> Iterator[str]:
+    """A virtual host beside the shop's. It comes before `tab` among a test's fixtures, so that the login knows of it."""
+    api.put("vhosts", "lab")
+    yield "lab"
+    api.delete("vhosts", "lab")
+
+
 # Not for the whole session: Playwright keeps an event loop running in this thread, and other tests want their own.
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def chromium() -> Iterator[Browser]:
     program = shutil.which("chromium")
     assert program, "chromium is not on the path: run through `cargo xtask test blackbox`"
@@ -47,7 +52,7 @@ def new_tab(chromium: Browser, cluster: OwnCluster) -> Iterator[Callable[..., Ta
     tabs: list[Tab] = []
 
     def new(node: int = 1, **options: Any) -> Tab:
-        context = chromium.new_context(**{"viewport": {"width": 1360, "height": 860}, **options})
+        context = chromium.new_context(**{"viewport": WIDE, **options})
         tabs.append(Tab(context.new_page(), cluster.nodes[node - 1].http))
         return tabs[-1]
 
@@ -57,7 +62,21 @@ def new_tab(chromium: Browser, cluster: OwnCluster) -> Iterator[Callable[..., Ta
     assert not [fault for tab in tabs for fault in tab.faults]
 
 
+@pytest.fixture(scope="package")
+def window(chromium: Browser) -> Page:
+    """One for all tests that take `tab`: a fresh profile costs more than most of them."""
+    return chromium.new_context(viewport=WIDE).new_page()
+
+
 @pytest.fixture
-def tab(new_tab: Callable[..., Tab]) -> Tab:
-    """The page of the first node, with an administrator logged in."""
-    return new_tab().log_in()
+def tab(window: Page, cluster: OwnCluster) -> Iterator[Tab]:
+    """The page of the first node, loaded anew, with an administrator logged in. An error in its scripts fails the test."""
+    tab = Tab(window, cluster.nodes[0].http)
+    try:
+        yield tab.log_in()
+    finally:
+        window.evaluate("localStorage.clear(), sessionStorage.clear()")
+        window.goto("about:blank")
+        window.unroute_all()
+        window.set_viewport_size(WIDE)
+    assert not tab.faults

@@ -34,14 +34,6 @@ def traffic(cluster):
         yield
 
 
-@pytest.fixture
-def vhost(api):
-    """A virtual host beside the shop's. It comes before `tab` among a test's fixtures, so that the login knows of it."""
-    api.put("vhosts", "lab")
-    yield "lab"
-    api.delete("vhosts", "lab")
-
-
 def status(api, *path, method="GET"):
     try:
         return api.request(method, *path)[0]
@@ -155,6 +147,7 @@ def test_messages_are_looked_at_returned_and_moved(api, vhost, tab):
     expect(tab.card("Details")).to_contain_text(re.compile(r"Oldest message\d.*go to amq.default with key dead"))
     tab.press("Pause")
     holds(api, vhost, "work", paused=True, messages=1)
+    expect(tab.notice("The queue is paused")).to_be_visible()
     tab.press("Look")
     expect(tab.card("Messages").locator("pre")).to_have_text(MARKUP)
     expect(tab.card("Messages")).to_contain_text("9007199254740993")
@@ -225,8 +218,9 @@ def test_queues_are_found_and_sorted_by_keyboard(tab):
 def test_a_list_has_no_dead_end(api, vhost, tab):
     api.post("definitions", vhost, body=shop.definitions({"fan": "direct"}, [("fan", "q", f"key-{n:02}", {}) for n in range(21)]))
     tab.go("exchanges", vhost, "fan")
-    tab.press("Next page")
-    expect(tab.rows()).to_have_count(1)
+    for turn, rows in (("Next page", 1), ("Previous page", 20), ("Next page", 1)):
+        tab.press(turn)
+        expect(tab.rows()).to_have_count(rows)
     tab.destroy("Unbind", "fan")
     expect(tab.rows()).to_have_count(20)
     tab.page.goto(tab.origin + "#/queues?name=^(bill")
@@ -288,6 +282,8 @@ def test_a_thousand_bindings_and_a_cycle_stay_readable(api, vhost, tab):
     tab.main.locator(".box.fold", has_text="995 more").press("Enter")
     expect(tab.main).to_contain_text("41 of 1,002 bindings shown")
     expect(tab.main.locator(".box.fold")).to_be_focused()
+    tab.page.keyboard.press("Enter")
+    expect(tab.main).to_contain_text("7 of 1,002 bindings shown")
     tab.fill(tab.main, Exchange="", Find_names_and_keys="ID.555")
     expect(tab.main.locator(".box.queue title")).to_have_text(["device-555"])
     api.post("bindings", vhost, "e", "amq.headers", "q", "device-1", body={"arguments": {"x-match": "all", "speed": "express"}})
@@ -408,6 +404,11 @@ def test_history_is_there_at_the_first_look_and_true(cluster, new_tab):
     chart = tab.card("Messages a second").get_by_role("group")
     assert sum(line.get_attribute("d").count(" ") for line in chart.locator(".publish .line").all()) >= 4
     eventually(lambda: chart.press("ArrowLeft") or re.search(r"In \d", chart.inner_text()), 30, "the arrow keys read a sample")
+    chart.blur()
+    expect(chart).to_contain_text("10 min ago")
+    box = chart.locator(".publish .line").last.bounding_box()
+    tab.page.mouse.move(box["x"] + box["width"] / 2, box["y"] + box["height"] / 2)
+    expect(chart).to_contain_text(re.compile(r"In \d"))
 
 
 @pytest.mark.parametrize("suffix, options", [("", {}), ("-phone-dark", {"viewport": {"width": 390, "height": 800}, "color_scheme": "dark"})])

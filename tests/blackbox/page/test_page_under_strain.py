@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from playwright.sync_api import expect
 
+from own import own_cluster
 from targets import eventually
 
 pytestmark = pytest.mark.alone("a browser takes a whole processor, and its time is measured")
@@ -14,6 +15,14 @@ STOPWATCH = """window.drawn = new Promise((done) => {
     const look = () => document.querySelector("main")?.textContent.includes("100,000 queues") && done(performance.now());
     new MutationObserver(look).observe(document, {childList: true, subtree: true});
 })"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """Not the shared one: these tests leave it unfit for others."""
+    with own_cluster(tmp_path_factory.mktemp("strain")) as cluster:
+        cluster.settle()
+        yield cluster
 
 
 def test_a_node_dies_meanwhile_as_the_ring_foretold(cluster, api, new_tab):
@@ -37,22 +46,37 @@ def test_a_node_dies_meanwhile_as_the_ring_foretold(cluster, api, new_tab):
     expect(tab.main).to_contain_text("node3 is low on memory: publishers are blocked")
 
     cluster.kill(3)
-    expect(tab.main).to_contain_text("node3 is down")
+    expect(tab.notice("node3 is down")).to_contain_text("warrenctl cluster forget node3")
+    expect(tab.card("node3")).to_contain_text("It does not answer")
     tab.shoot("overview-node-down")
     expect(orphan.main.get_by_role("alert")).to_contain_text("The node does not answer")
     expect(orphan.card("node1")).to_be_visible()
     eventually(lambda: leaders() == foretold, 60, "the leaders are those that were foretold")
     tab.go("ring")
+    expect(tab.rows(within=tab.card("Nodes")).filter(has_text="down")).to_contain_text(["node3"])
+    expect(tab.main.locator(".shard .absent")).to_have_count(12)
     tab.press("If it is lost", tab.rows("node2", tab.card("Nodes")))
     expect(tab.main).to_contain_text("The cluster would stand still")
     tab.press("If it returns")
     expect(tab.card("After the return of node3")).to_be_visible()
     foretold = api.get("ring", "what-if", "node3")["leaders"]
+    expect(tab.notice("Every durable queue would be served")).to_contain_text("takes its shards back")
+    givers = {now for now, then in zip(leaders(), foretold) if now != then}
+    expect(tab.card("Would move").locator("td[data-title=To]")).to_have_text(["node3"] * len(givers))
+    tab.shoot("ring-return")
 
     cluster.kill(2)
+    tab.press("Back to now")
+    expect(tab.notice("12 shards without a leader")).to_be_visible()
+    expect(tab.main.locator(".shard title")).to_contain_text(["led by nobody"] * 12)
+    expect(tab.card("Nodes").locator("td[data-title=Leads]")).to_have_text(["0"] * 3)
+    tab.shoot("ring-no-majority")
     tab.go("")
     expect(tab.main).to_contain_text("12 shards without a leader")
     expect(tab.card("Messages waiting").locator("strong")).to_have_text(["–", "–"])
+    expect(tab.notice("This node serves no clients")).to_contain_text("Use another node")
+    expect(tab.card("node1").locator(".state")).to_have_text("not serving")
+    expect(tab.notice("node1 is catching up or cut off")).to_have_count(0)
     tab.shoot("overview-no-majority")
 
     cluster.start(2, 3)
