@@ -58,29 +58,39 @@ pub(crate) async fn digest(State(node): Shared) -> Json<Value> {
     )
 }
 
-/// The ring's members, where each shard's replicas are, who leads it and who should, as this node has heard. A member is up if the table says so and it answers.
+/// The ring's members, where each shard's replicas are, who leads it and who should, as this node
+/// has heard. A member is up if the table says so and it answers. A shard has a leader only while
+/// that and most of its replicas are up: nobody announces that it has none.
 pub(crate) async fn ring(State(node): Shared) -> Result<Json<Value>, Error> {
     let observed = node.operators().processes(PEERS_DEADLINE).await;
     let table = node.metadata().table().read();
     let ownership = node.ownership(&table);
+    let is_up = |id: &NodeId| table.node(*id).is_some_and(|n| n.up) && observed.has_answered(*id);
+    let has_majority = |shard| {
+        let replicas = table.placement(shard).map(|placed| &placed.replicas);
+        replicas.is_none_or(|all| 2 * all.iter().filter(|id| is_up(id)).count() > all.len())
+    };
+    let leaders: Vec<Option<NodeId>> = (ownership.of_shards().zip((0..).map(ShardId)))
+        .map(|(leader, shard)| leader.filter(|id| is_up(id) && has_majority(shard)))
+        .collect();
     let mut owned: BTreeMap<NodeId, u32> = BTreeMap::new();
-    for owner in ownership.of_shards().flatten() {
-        *owned.entry(owner).or_default() += 1;
+    for owner in leaders.iter().flatten() {
+        *owned.entry(*owner).or_default() += 1;
     }
     let members = table.nodes().map(|member| {
         json!({
             "node": member.id.to_string(),
             "name": member.name,
             "address": member.address,
-            "up": member.up && observed.has_answered(member.id),
+            "up": is_up(&member.id),
             "incarnation": member.incarnation.0,
             "shards_owned": owned.get(&member.id).copied().unwrap_or(0),
         })
     });
     let name = |id: NodeId| table.node(id).map(|node| node.name.as_str());
-    let owners = ownership.of_shards().map(|owner| owner.and_then(name));
-    let shards = ownership
-        .of_shards()
+    let owners = leaders.iter().map(|owner| owner.and_then(name));
+    let shards = leaders
+        .iter()
         .zip(ownership.preferred())
         .zip((0..).map(ShardId))
         .map(|((leader, preferred), shard)| {

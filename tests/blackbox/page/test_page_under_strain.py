@@ -66,6 +66,7 @@ def test_a_node_dies_meanwhile_as_the_ring_foretold(cluster, api, new_tab):
     tab.shoot("ring-return")
 
     cluster.kill(2)
+    eventually(lambda: leaders() == [None] * 12, 10, "the ring names no leader without a majority")
     tab.press("Back to now")
     expect(tab.notice("12 shards without a leader")).to_be_visible()
     expect(tab.main.locator(".shard title")).to_contain_text(["led by nobody"] * 12)
