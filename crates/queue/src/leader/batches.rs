@@ -159,12 +159,13 @@ impl Leader {
 
     /// Opens a batch's queues, and says whether one cannot decide yet. Only the end of a deletion
     /// says whether a publish is refused; and a queue's length is not known before all consumers
-    /// have said what they hold, and its bytes are counted.
+    /// have said what they hold.
     fn must_wait(&mut self, batch: &ShardBatch, turn: &mut Turn<'_>) -> bool {
         let (delivers, mut waits) = (self.delivers(), false);
         let is_undecided = |served: &super::Served| {
-            let knows_length = delivers && !served.queue.is_counting();
-            served.deletions > 0 || (!knows_length && served.queue.rules().rejects_publishes())
+            served.deletions > 0
+                || served.queue.holds_publishes()
+                || (!delivers && served.queue.rules().rejects_publishes())
         };
         for (id, _) in runs(&batch.items) {
             waits |= match self.queues.get(&id) {

@@ -116,12 +116,12 @@ impl Leader {
     ) -> Option<R> {
         let mut surroundings = Surroundings::new(id, self.term(), turn);
         let served = self.queues.get_mut(&id)?;
-        let was_counting = served.queue.is_counting();
+        let was_holding = served.queue.holds_publishes();
         let result = act(served, &mut surroundings);
         surroundings.finish(served);
         if let Some(term) = &mut self.term {
-            term.intake.may_resume |= was_counting && !served.queue.is_counting();
-            if served.queue.awaits_records() {
+            term.intake.may_resume |= was_holding && !served.queue.holds_publishes();
+            if !served.queue.awaited().is_empty() {
                 self.readers.list(id);
             }
             for change in served.queue.take_changes() {

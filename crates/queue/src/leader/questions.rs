@@ -18,7 +18,7 @@ use warren_model::{ConsumerId, QueueId, SessionId, Subscription, planted};
 /// How long a question may wait for its queue: a little less than its session waits.
 pub const WAIT_MAX: Duration = Duration::from_secs(9);
 /// How long a question other than a get waits for a queue to deal with messages that are to die.
-const COUNT_WAIT_MAX: Duration = Duration::from_millis(100);
+pub(super) const COUNT_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// When a question is answered.
 enum Answered {
@@ -97,7 +97,7 @@ impl Leader {
         let (session, id, queue) = (question.session, question.id, question.queue);
         let waited = turn.now.steady.saturating_sub(since);
         let answered = self.with(queue, turn, |served, around| {
-            let may_answer = served.may_answer(&question.ask, waited, around);
+            let may_answer = served.may_answer(&question, waited, around);
             match may_answer.then(|| served.answer(&question, around)) {
                 None | Some(Answered::Later) => {
                     served.waiting.push((since, question.clone()));
@@ -120,7 +120,13 @@ impl Leader {
 }
 
 impl Served {
-    fn may_answer(&mut self, ask: &Ask, waited: Duration, around: &mut Surroundings<'_>) -> bool {
+    fn may_answer(
+        &mut self,
+        question: &Question,
+        waited: Duration,
+        around: &mut Surroundings<'_>,
+    ) -> bool {
+        let Question { session, ask, .. } = question;
         let is_get = matches!(ask, Ask::Get { .. });
         if !ask.depends_on_consumers(self.definition.auto_delete) {
             return true;
@@ -133,6 +139,11 @@ impl Served {
             Service::Suspended => return planted!(AnswersTooEarly),
             Service::Unused if is_get => return false,
             Service::Unused | Service::Full => {}
+        }
+        if let Some(number) = ask.consumer().filter(|_| is_get) {
+            let session = *session;
+            self.queue
+                .begin_anew(ConsumerId { session, number }, around);
         }
         self.queue.prepare_answer(around);
         if is_get {

@@ -36,7 +36,15 @@ pub enum Source {
 /// A read that a leader wants.
 #[derive(Debug)]
 pub struct Read {
-    queues: Vec<(QueueId, Vec<Source>)>,
+    queues: Vec<Part>,
+}
+
+#[derive(Debug, Default)]
+struct Part {
+    queue: QueueId,
+    /// All of these are read, so that none of the queue's work keeps another waiting.
+    awaited: Vec<Source>,
+    ahead: Vec<Source>,
 }
 
 /// The outcome of a [`Read`].
@@ -70,19 +78,20 @@ impl Read {
     /// Reads from a `disk`, which may block.
     pub fn perform(self, disk: impl Fn(Source) -> Option<Bytes>) -> Contents {
         let (mut contents, mut cost) = (Contents::default(), 0);
-        for (id, sources) in self.queues {
+        for part in self.queues {
             // A fanout's queues want the same entries, which are read once.
-            let is_read = |first| contents.read.contains_key(first);
-            if cost >= BYTES_MAX && !sources.first().is_none_or(is_read) {
-                contents.left.push(id);
+            let is_read = |source| contents.read.contains_key(source);
+            if cost >= BYTES_MAX && !part.awaited.iter().all(is_read) {
+                contents.left.push(part.queue);
                 continue;
             }
-            contents.reached.push(id);
-            for source in sources {
-                if cost < BYTES_MAX && !contents.read.contains_key(&source) {
-                    let read = disk(source);
+            contents.reached.push(part.queue);
+            for (n, source) in part.awaited.iter().chain(&part.ahead).enumerate() {
+                let is_due = n < part.awaited.len() || cost < BYTES_MAX;
+                if is_due && !contents.read.contains_key(source) {
+                    let read = disk(*source);
                     cost += LOOKUP_COST + read.as_ref().map_or(0, Bytes::len);
-                    contents.read.insert(source, read);
+                    contents.read.insert(*source, read);
                 }
             }
         }
@@ -123,14 +132,19 @@ impl Leader {
             && queues.len() < QUEUES_MAX
             && let Some(id) = self.readers.line.pop_front()
         {
-            let mut sources = Vec::new();
+            let mut part = Part {
+                queue: id,
+                ..Part::default()
+            };
             if let (Some(served), Some(index)) = (self.reader(id), turn.state.queue(id)) {
+                let awaited = served.queue.awaited().iter();
+                part.awaited
+                    .extend(awaited.filter_map(|at| source_of((id, index), *at)));
                 for want in served.queue.wants() {
-                    cost += locate((id, index), &want, &mut sources);
+                    cost += locate((id, index), &want, &mut part.ahead);
                 }
-                sources.dedup();
             }
-            queues.push((id, sources));
+            queues.push(part);
         }
         self.readers.is_under_way = true;
         Some(Read { queues })
@@ -152,8 +166,8 @@ impl Leader {
                 let source = source_of((id, state.queue(id)?), position);
                 source.filter(|source| contents.has_failed(*source))
             };
-            let wants = served.queue.wants().map(|want| want.positions.start);
-            turn.out.unreadable.extend(wants.filter_map(failed));
+            let awaited = served.queue.awaited().iter().copied();
+            turn.out.unreadable.extend(awaited.filter_map(failed));
             let around = &mut Surroundings::new(id, term, turn).with(contents);
             taken += served.queue.take_in(|at| failed(at).is_some(), around);
             // It goes on when it is tended, or now if it is deleted.

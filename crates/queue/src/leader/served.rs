@@ -1,5 +1,6 @@
 //! A queue with what its leader knows beside it.
 
+use super::questions::COUNT_WAIT_MAX;
 use super::serving::Term;
 use super::surroundings::Surroundings;
 use super::unused::Unused;
@@ -98,6 +99,10 @@ impl Served {
             self.active = (now_ms, moved);
         }
         let may_answer = was_busy && !self.queue.is_busy();
+        // Questions do not wait for a disk that takes long.
+        let is_awaited = self.queue.is_behind() && !self.waiting.is_empty();
+        let impatient_ms = is_awaited.then(|| now_ms + COUNT_WAIT_MAX.as_millis() as u64);
+        let wake_ms = wake_ms.into_iter().chain(impatient_ms).min();
         (
             may_answer.then_some(now_ms).or(wake_ms),
             before && !has_consumers,

@@ -79,7 +79,8 @@ impl Leader {
         let served = self.queues.get(&id)?;
         let expires_ms = served.queue.rules().expires_ms?;
         let end_ms = after(served.unused.since_ms, expires_ms);
-        let has_work = served.queue.dying() > 0 || served.queue.is_busy();
+        let has_work =
+            served.queue.dying() > 0 || served.queue.is_busy() || served.queue.is_behind();
         let is_used =
             served.has_consumers() || served.unused.is_renewing || !served.waiting.is_empty();
         if !delivers || has_work || is_used || served.deletions > 0 || planted!(UnusedKept) {

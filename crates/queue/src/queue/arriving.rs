@@ -11,6 +11,9 @@ use warren_model::head::{Flags, Head};
 use warren_model::planted;
 use warren_model::rules::{Overflow, Strategy};
 
+/// Messages by which a queue may grow while time and limits wait for the disk.
+const GROWTH_MAX: u64 = 8192;
+
 /// A queue's answer to a publish.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Admission {
@@ -68,6 +71,14 @@ impl Queue {
             replicated.promised += 1;
             replicated.promised_bytes += bytes;
         }
+    }
+
+    /// Whether publishes have to wait for the disk: it cannot tell whether they fit, or they come
+    /// faster than it can read those that are to die.
+    #[inline]
+    pub(crate) fn holds_publishes(&self) -> bool {
+        (self.is_counting() && self.rules.rejects_publishes())
+            || (self.shortest_behind).is_some_and(|len| self.ready.len() > len + GROWTH_MAX)
     }
 
     /// Whether messages are on their way to it through the log.

@@ -1,7 +1,9 @@
 //! The exact body bytes of a replicated queue's ready messages, where its rules limit them.
 //!
 //! The index knows the bytes of whole extents; messages of the others have to be read. Meanwhile
-//! the queue delivers nothing, so that the count comes to an end, and neither drops nor refuses.
+//! the queue delivers nothing, so that the count comes to an end, and drops nothing, and
+//! publishes that it might refuse wait. Only those in one batch with a settlement that begins the
+//! count are judged by the estimate.
 
 use super::reading::Miss;
 use super::{Context, Queue};
@@ -10,6 +12,10 @@ use std::ops::Range;
 
 #[derive(Debug, Default)]
 pub(super) struct Counting {
+    /// Messages that were counted with an estimate, and that.
+    estimated: Vec<(u64, u32)>,
+    /// Correcting those is not enough.
+    is_of_all: bool,
     /// Body bytes of the messages that were read for it, by position.
     sizes: BTreeMap<u64, u32>,
     /// Runs that are still to be read, the last one first.
@@ -19,9 +25,21 @@ pub(super) struct Counting {
 impl Queue {
     /// The bytes of the ready messages may be an estimate from now on.
     pub(super) fn doubt_bytes(&mut self) {
-        if self.replicated.is_some() && self.rules.bytes_max.is_some() && self.ready.len() > 0 {
-            self.counting.get_or_insert_default();
+        if self.has_limited_bytes() {
+            self.counting.get_or_insert_default().is_of_all = true;
         }
+    }
+
+    /// A message has become ready with an estimate of its bytes.
+    pub(super) fn doubt_bytes_of(&mut self, position: u64, estimate: u32) {
+        if self.has_limited_bytes() {
+            let counting = self.counting.get_or_insert_default();
+            counting.estimated.push((position, estimate));
+        }
+    }
+
+    fn has_limited_bytes(&self) -> bool {
+        self.replicated.is_some() && self.rules.bytes_max.is_some() && self.ready.len() > 0
     }
 
     /// Whether it has a limit of bytes, and does not know yet how many it has.
@@ -35,7 +53,10 @@ impl Queue {
         let Some(mut counting) = self.counting.take() else {
             return;
         };
-        while self.read_sizes(&mut counting, context) {
+        if self.correct(&mut counting, context) && !counting.is_of_all {
+            return;
+        }
+        while counting.is_of_all && self.read_sizes(&mut counting, context) {
             let bytes = counting.sum(self.ready.runs(), context);
             if counting.unread.is_empty() {
                 self.ready.bytes = bytes;
@@ -43,6 +64,28 @@ impl Queue {
             }
         }
         self.counting = Some(counting);
+    }
+
+    /// Puts sizes in the place of estimates. False if a record is awaited.
+    fn correct(&mut self, counting: &mut Counting, context: &mut impl Context) -> bool {
+        while !counting.is_of_all
+            && let Some(&(position, estimate)) = counting.estimated.last()
+        {
+            match self.see_ready(position, context) {
+                Ok(seen) => {
+                    let with_both = self.ready.bytes + u64::from(seen.head.body_bytes);
+                    self.ready.bytes = with_both.saturating_sub(estimate.into());
+                    counting.estimated.pop();
+                }
+                Err(Miss::Lost) => counting.is_of_all = true,
+                Err(Miss::Awaited) => {
+                    let next = counting.estimated.iter().rev().map(|(at, _)| *at);
+                    self.want_next(position, |_, count| next.take(count).collect());
+                    return false;
+                }
+            }
+        }
+        true
     }
 
     /// False if a record is awaited.

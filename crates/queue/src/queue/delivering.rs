@@ -54,7 +54,7 @@ impl Queue {
 
     /// A session that asks again after its link broke, instead of saying what it holds, has had no
     /// answer: the messages that it was given lie in their places again.
-    fn begin_anew(&mut self, id: ConsumerId, context: &mut impl Context) {
+    pub(crate) fn begin_anew(&mut self, id: ConsumerId, context: &mut impl Context) {
         if self.consumers.is_away(id) {
             self.dismiss(id, Cause::LinkLost, context);
         }
@@ -142,7 +142,10 @@ impl Queue {
         {
             self.deliver_taken(index, &seen, context);
         }
-        if self.ready.len() > 0 && self.consumers.any_waits_for_leave() {
+        // Leave for a message that is still on disk would only be given back.
+        if self.consumers.any_waits_for_leave()
+            && (self.ready.first()).is_some_and(|head| !self.awaited().contains(&head))
+        {
             self.consumers.ask(context);
         }
     }

@@ -247,7 +247,11 @@ impl Queue {
     }
 
     /// Looks at a message if it is ready.
-    fn see_ready(&mut self, position: u64, context: &mut impl Context) -> Result<Seen, Miss> {
+    pub(super) fn see_ready(
+        &mut self,
+        position: u64,
+        context: &mut impl Context,
+    ) -> Result<Seen, Miss> {
         if !self.ready.contains(position, self.due_ms(position)) {
             return Err(Miss::Lost);
         }

@@ -113,6 +113,8 @@ pub(crate) struct Queue {
     counting: Option<Box<Counting>>,
     /// Time or a limit may have changed the ready messages, which an awaited record will tell.
     is_behind: bool,
+    /// The fewest ready messages since it was last up to date, unless it is.
+    shortest_behind: Option<u64>,
     /// A message has had another priority than the usual one.
     has_priorities: bool,
     /// See [`STEPS_MAX`].
@@ -180,6 +182,11 @@ impl Queue {
         self.steps_left = STEPS_MAX + self.next - std::mem::replace(&mut self.tended_to, self.next);
         self.time_consumers_out(context);
         let by_rules = self.catch_up(true, context);
+        let len = self.ready.len();
+        self.shortest_behind = match self.shortest_behind {
+            Some(shortest) if self.is_behind || self.is_busy() => Some(shortest.min(len)),
+            Some(_) | None => self.is_behind.then_some(len),
+        };
         let due_ms = self.delayed.first().map(|(due_ms, _)| *due_ms);
         let next = [
             by_rules,

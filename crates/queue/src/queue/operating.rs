@@ -232,7 +232,7 @@ impl Queue {
                 self.line_up(position, priority, seen.head.body_bytes, mark);
                 self.watch_deadline_of(position);
                 if accuracy == Accuracy::Estimated {
-                    self.doubt_bytes();
+                    self.doubt_bytes_of(position, seen.head.body_bytes);
                 }
                 count += 1;
             }

@@ -181,17 +181,17 @@ impl Queue {
         })
     }
 
-    /// Whether some of its work waits for the disk.
+    /// The positions at which some of its work waits for the disk.
     #[inline]
-    pub(crate) fn awaits_records(&self) -> bool {
-        self.has_read().is_some_and(|r| !r.awaited.is_empty())
+    pub(crate) fn awaited(&self) -> &[u64] {
+        self.has_read().map_or(&[], |reading| &reading.awaited)
     }
 
     pub(super) fn is_fresh(&self) -> bool {
         self.has_read().is_some_and(|reading| reading.is_fresh)
     }
 
-    /// The records to read for it, the most urgent first.
+    /// The records to read for it.
     pub(crate) fn wants(&self) -> impl Iterator<Item = Want> {
         self.has_read().into_iter().flat_map(|reading| {
             let awaited = reading.awaited.iter().filter_map(|at| self.want_at(*at));
@@ -271,7 +271,7 @@ impl Queue {
             reading.read_ms
         });
         let is_wanted = self.consumers.len() > 0 && self.ready.len() + self.unacked > 0;
-        if is_wanted || self.records.bytes() == 0 || self.awaits_records() {
+        if is_wanted || self.records.bytes() == 0 || !self.awaited().is_empty() {
             return None;
         }
         if now_ms < read_ms + COOLING_MS {

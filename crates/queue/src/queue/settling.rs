@@ -104,7 +104,7 @@ impl Queue {
         self.log_mark(position, mark, cause);
         self.line_up(position, holding.priority, holding.body_bytes, mark);
         if holding.accuracy == Accuracy::Estimated {
-            self.doubt_bytes();
+            self.doubt_bytes_of(position, holding.body_bytes);
         }
         self.watch_deadline_of(position);
     }

@@ -1,12 +1,12 @@
 //! What goes on and what waits while a read is under way, and reads that bring nothing.
 
-use super::rig::{GETTER, QUEUE, Rig};
+use super::rig::{GETTER, NODE, QUEUE, Rig, SESSION, prefetch};
 use crate::Fate;
-use crate::calls::{Answer, Ask};
+use crate::calls::{Answer, Ask, Call, ConsumerCall};
 use crate::leader::Source;
 use crate::testing::plain;
 use warren_model::rules::{DeadLetters, Overflow};
-use warren_model::{Rules, Settlement};
+use warren_model::{ConsumerId, Rules, Settlement, Subscription};
 
 fn slow(rules: Rules, numbers: impl IntoIterator<Item = u64>) -> Rig {
     let mut rig = Rig::replicated(rules);
@@ -43,11 +43,7 @@ fn a_get_is_served_before_a_consumer_that_takes_all_that_is_read() {
 
 #[test]
 fn a_new_consumer_gets_nothing_that_the_limit_is_about_to_drop() {
-    let rules = Rules {
-        length_max: Some(2),
-        ..Rules::default()
-    };
-    let mut rig = slow(rules, 1..=5);
+    let mut rig = slow(limited(2), 1..=5);
     rig.consume(1, 0, 0);
     catch_up(&mut rig);
     assert_eq!(rig.delivered(), [(1, 4), (1, 5)]);
@@ -139,4 +135,102 @@ fn the_age_of_a_stored_message_is_its_neighbours_until_it_is_read() {
     assert_eq!(rig.numbers().1.oldest_age_ms, 7000);
     rig.pass(2000);
     assert_eq!(rig.numbers().1.oldest_age_ms, 4000);
+}
+
+fn limited(length_max: u64) -> Rules {
+    Rules {
+        length_max: Some(length_max),
+        ..Rules::default()
+    }
+}
+
+#[test]
+fn a_count_does_not_wait_for_a_disk_that_takes_long() {
+    let mut rig = slow(limited(2), 1..=5);
+    assert!(rig.ask(Ask::Count).is_none());
+    rig.pass(100);
+    assert!(matches!(rig.answers[..], [Answer::Counts { .. }]));
+}
+
+#[test]
+fn publishers_do_not_outrun_the_reads_of_what_is_dropped() {
+    let mut rig = slow(limited(2), 0..10_000);
+    assert_eq!(rig.publish((0..10_000).map(plain)), Some(vec![]));
+    assert_eq!(rig.publish([plain(7)]), None);
+    catch_up(&mut rig);
+    assert_eq!(rig.ready(), [9999, 7]);
+}
+
+#[test]
+fn a_queue_does_not_expire_before_its_expired_messages_are_read() {
+    let rules = Rules {
+        message_ttl_ms: Some(100),
+        expires_ms: Some(100),
+        dead_letters: Some(DeadLetters::default()),
+        ..Rules::default()
+    };
+    let mut rig = slow(rules, [1]);
+    rig.pass(5000);
+    assert!(rig.out.deletions.is_empty());
+    catch_up(&mut rig);
+    assert_eq!(rig.forward(Fate::Taken).len(), 1);
+}
+
+#[test]
+fn a_get_that_is_repeated_over_a_new_link_waits_for_its_message() {
+    let mut rig = Rig::replicated(Rules::default());
+    rig.publish([plain(1)]);
+    rig.get().unwrap();
+    rig.act(|leader, turn| leader.link_lost(NODE, turn));
+    rig.pass(1500);
+    assert_eq!(rig.get().map(|got| got.number), Some(1));
+}
+
+#[test]
+fn leave_is_asked_for_again_only_when_the_record_is_there() {
+    let mut rig = slow(Rules::default(), [1]);
+    let subscription = Subscription {
+        by_leave: true,
+        ..prefetch(0)
+    };
+    rig.ask(Ask::Consume {
+        consumer: 1,
+        subscription,
+        tag: Vec::new(),
+    });
+    let grant = ConsumerCall {
+        consumer: ConsumerId {
+            session: SESSION,
+            number: 1,
+        },
+        queue: QUEUE,
+        call: Call::Grant(1),
+    };
+    rig.others.clear();
+    rig.act(|leader, turn| leader.call(&grant, turn));
+    assert_eq!(rig.others.len(), 1, "given back: {:?}", rig.others);
+    catch_up(&mut rig);
+    rig.act(|leader, turn| leader.call(&grant, turn));
+    assert_eq!(rig.delivered(), [(1, 1)]);
+}
+
+#[test]
+fn a_message_that_comes_back_with_an_estimate_is_the_only_one_to_be_read() {
+    let rules = Rules {
+        bytes_max: Some(100_000),
+        ..Rules::default()
+    };
+    let mut rig = Rig::replicated(rules);
+    rig.publish([1_000_000_000].into_iter().chain([1; 1000]).map(plain));
+    let (long, short) = (rig.get().unwrap(), rig.get().unwrap());
+    rig.settle(&short, Settlement::Accept);
+    rig.pass(5);
+    rig.move_to_store();
+    rig.elect();
+    rig.reattach(GETTER, None, &[long.position]);
+    rig.gathered();
+    rig.pass(2000);
+    rig.reads = 0;
+    rig.settle(&long, Settlement::Requeue);
+    assert_eq!((rig.numbers().1.ready_bytes, rig.reads), (1009, 1));
 }
