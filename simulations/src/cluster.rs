@@ -396,8 +396,7 @@ impl Cluster {
         let settings = Settings {
             loopback_users: Vec::new(),
             logs: options.logs,
-            // The system's stands still here. Any date will do but 0, which stands for none.
-            wall_clock_ms: || 1 + turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64,
+            wall_clock_ms: crate::wall_clock::now_ms,
             ..Settings::default()
         };
         Config {

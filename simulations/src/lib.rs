@@ -28,6 +28,7 @@ mod panics;
 mod probe;
 mod run;
 pub mod timeline;
+mod wall_clock;
 pub mod workloads;
 
 pub use certificates::Certificates;

@@ -23,8 +23,9 @@ use warren_simulations::{Certificates, Detail, Options, Report, invariants, run}
 const NODES: usize = 6;
 /// How often a run is looked at, in real time.
 const LOOK: Duration = Duration::from_millis(20);
-/// A run whose simulated time stands still for so long, in real time, never goes on.
-const STUCK: Duration = Duration::from_secs(60);
+/// A run whose simulated time stands still for so many looks never goes on. Time alone would not
+/// tell: at the lowest priority, or stopped, a run may get none of it.
+const STUCK_LOOKS: u32 = 3000;
 /// Seeds that once failed, with what was wrong.
 const PINNED: &str = include_str!("../seeds.txt");
 
@@ -281,13 +282,13 @@ fn on_thread(options: Options, detail: Detail) -> anyhow::Result<Report> {
         .name(format!("seed-{seed}"))
         .stack_size(16 << 20)
         .spawn(simulation)?;
-    let (mut last, mut since) = (0, Instant::now());
+    let (mut last, mut looks) = (0, 0);
     while !thread.is_finished() {
         std::thread::sleep(LOOK);
         let now = watched.load(Ordering::Relaxed);
-        if now != last {
-            (last, since) = (now, Instant::now());
-        } else if since.elapsed() > STUCK {
+        looks = if now == last { looks + 1 } else { 0 };
+        last = now;
+        if looks > STUCK_LOOKS {
             // The thread cannot be stopped: this ends the process.
             bail!(
                 "seed {seed} is stuck at {:.3} s: simulated code runs without end. Repeat it with a debugger: cargo xtask simulate replay --seed {seed}",

@@ -149,6 +149,7 @@ impl Oracle {
     /// The simulation has come this far.
     pub(crate) fn stepped(&self, to: Duration) {
         self.inner.clock.set(to);
+        crate::wall_clock::stepped(to);
         self.inner.timeline.stepped(to);
     }
 

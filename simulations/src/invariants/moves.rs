@@ -75,6 +75,8 @@ impl Moves {
             |(next, at): (&NodeId, &Duration)| *at >= last && had_fault(*next, last);
         let may_move = known.preferred.get(&leader).is_some_and(is_followed)
             || known.placed.as_ref().is_some_and(is_followed)
+            // Faults can hold up a change of replicas for any time.
+            || !known.replicas.contains(&before)
             || had_fault(before, last)
             || known.preferred.iter().any(failed_as_next);
         if may_move {
@@ -114,6 +116,15 @@ mod tests {
         moves.check(at(2), 1, seen(B, B), sound).unwrap();
         moves.check(at(3), 0, seen(A, A), sound).unwrap();
         assert!(moves.check(at(4), 0, seen(B, A), sound).is_err());
+    }
+
+    #[test]
+    fn a_leader_that_is_to_have_no_replica_may_leave_at_any_time() {
+        let mut moves = Moves::default();
+        let sound = |_, _| false;
+        moves.check(at(1), 0, seen(NodeId(4), A), sound).unwrap();
+        moves.check(at(60), 0, seen(B, A), sound).unwrap();
+        assert!(moves.check(at(61), 0, seen(C, A), sound).is_err());
     }
 
     #[test]

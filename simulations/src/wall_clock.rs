@@ -1,0 +1,21 @@
+//! The nodes' wall clock: the true time of the run, which the system's does not know.
+//!
+//! turmoil's own time has a host's leap in it until the step ends, and deadlines would come early.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+thread_local! {
+    /// A run has a thread to itself, and nodes ask by a plain function.
+    static STEPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// The run has come this far.
+pub(crate) fn stepped(to: Duration) {
+    STEPPED.set(to);
+}
+
+/// Milliseconds since a date that is not 0, which stands for none.
+pub(crate) fn now_ms() -> u64 {
+    1 + STEPPED.get().as_millis() as u64
+}
