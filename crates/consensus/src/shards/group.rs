@@ -322,12 +322,12 @@ impl Group {
         self.log.payload(index)
     }
 
-    /// Entries up to this one may go, once a checkpoint of now is durable.
+    /// Entries up to this one may go, once a checkpoint of now is durable. That is taken even if no
+    /// more may go than before: it also frees what the replica has stored outside the log.
     pub(crate) fn release(&self, through: u64) {
         let below = through.saturating_add(1);
-        if self.released_below.fetch_max(below, Ordering::AcqRel) < below {
-            self.release.notify_one();
-        }
+        self.released_below.fetch_max(below, Ordering::AcqRel);
+        self.release.notify_one();
     }
 
     /// Takes checkpoints and purges as the replica releases entries, until openraft stops.

@@ -84,3 +84,19 @@ async fn nobody_backs_a_leader_once_another_leads() {
         world.net.heal();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_release_that_frees_no_entry_still_takes_a_checkpoint() {
+    let world = founded(Duration::ZERO).await;
+    let (leader, _) = world.leader().await;
+    for payload in ["first", "second"] {
+        world.propose(payload).await;
+        let last = world.seen(leader).last;
+        world.at(leader).release(SHARD, 1);
+        eventually("the state is stored", || {
+            let status = world.at(leader).status(SHARD).unwrap();
+            (status.checkpointed >= last).then_some(())
+        })
+        .await;
+    }
+}
