@@ -20,41 +20,57 @@ pub(crate) struct Leader {
 
 /// The leaders by shard.
 #[derive(Debug, Default)]
-pub(crate) struct Leaders(RwLock<Vec<Option<Leader>>>);
+pub(crate) struct Leaders(RwLock<Vec<Known>>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Known {
+    /// It outlasts its leader: one that was cut off announces an earlier term when it is linked
+    /// again, and would tell consumers that they do not hold their messages.
+    term: u64,
+    node: Option<NodeId>,
+}
+
+impl Known {
+    fn leader(&self) -> Option<Leader> {
+        let term = self.term;
+        self.node.map(|node| Leader { term, node })
+    }
+}
 
 impl Leaders {
     pub(crate) fn get(&self, shard: ShardId) -> Option<Leader> {
-        self.0.read().get(usize::from(shard.0)).copied().flatten()
+        self.0.read().get(usize::from(shard.0))?.leader()
     }
 
-    /// Notes a leader; false if a later one is known.
-    pub(crate) fn note(&self, shard: ShardId, leader: Leader) -> bool {
+    /// Notes a leader; false if a later one is or was known.
+    pub(crate) fn note(&self, shard: ShardId, Leader { term, node }: Leader) -> bool {
         let mut leaders = self.0.write();
         let at = usize::from(shard.0);
         if leaders.len() <= at {
-            leaders.resize(at + 1, None);
+            leaders.resize(at + 1, Known::default());
         }
-        if leaders[at].is_some_and(|known| known.term > leader.term) {
+        if leaders[at].term > term {
             return false;
         }
-        leaders[at] = Some(leader);
+        let node = Some(node);
+        leaders[at] = Known { term, node };
         true
     }
 
     /// This node leads no more: nobody is known to.
     pub(crate) fn resigned(&self, shard: ShardId, leader: Leader) {
         if let Some(known) = self.0.write().get_mut(usize::from(shard.0))
-            && *known == Some(leader)
+            && known.leader() == Some(leader)
         {
-            *known = None;
+            known.node = None;
         }
     }
 
     /// Shards that a node leads.
     pub(crate) fn of(&self, node: NodeId) -> Vec<(ShardId, u64)> {
         let leaders = self.0.read();
-        let led = |(at, leader): (usize, &Option<Leader>)| {
-            let leader = leader.filter(|leader| leader.node == node)?;
+        let led = |(at, known): (usize, &Known)| {
+            let leader = known.leader().filter(|leader| leader.node == node)?;
             Some((ShardId(at as u16), leader.term))
         };
         leaders.iter().enumerate().filter_map(led).collect()
@@ -135,5 +151,15 @@ mod tests {
         leaders.resigned(ShardId(2), leader(4, 1));
         assert_eq!(leaders.get(ShardId(2)), None);
         assert_eq!(leaders.get(ShardId(9)), None);
+    }
+
+    #[test]
+    fn a_leader_that_has_resigned_does_not_follow_an_earlier_one() {
+        let (leaders, shard, node) = (Leaders::default(), ShardId(0), NodeId(1));
+        leaders.note(shard, Leader { term: 3, node });
+        leaders.resigned(shard, Leader { term: 3, node });
+        let node = NodeId(2);
+        let taken = [2, 4].map(|term| leaders.note(shard, Leader { term, node }));
+        assert_eq!(taken, [false, true]);
     }
 }
