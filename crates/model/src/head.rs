@@ -111,7 +111,8 @@ pub struct Head {
 impl Head {
     /// Reads a record. One that is malformed has nothing special: its consumer's session reports
     /// it.
-    #[inline]
+    // A head that is returned through memory is written by fields and read whole, which stalls.
+    #[inline(always)]
     pub fn of(record: &[u8]) -> Self {
         let Ok(message) = Message::read(record, 0) else {
             return Self::default();
@@ -128,7 +129,7 @@ impl Head {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn of_fields(which: u8, mut fields: &[u8]) -> Self {
         let mut field =
             |bit: u8, len: usize| (which >> bit & 1 == 1).then(|| fields.split_off(..len))?;
@@ -142,19 +143,22 @@ impl Head {
     }
 
     /// The priority and times of a message with these properties and flags.
-    #[inline]
+    #[inline(always)]
     pub fn of_properties(properties: &[u8], flags: Flags) -> Self {
         let (priority, expiration) = priority_and_expiration(properties);
-        let delay = |header| {
-            let headers = Properties::parse(properties).ok()?.headers?;
-            headers.get(header).map(|value| delay_ms(&value))
-        };
+        let delay = |header| Self::delay_in(properties, header);
         Self {
             priority,
             ttl_ms: expiration.and_then(|text| u64::try_from(number(text.as_bytes())?).ok()),
             delay_ms: flags.delay_header().and_then(delay).unwrap_or(0),
             ..Self::default()
         }
+    }
+
+    #[cold]
+    fn delay_in(properties: &[u8], header: &str) -> Option<u64> {
+        let headers = Properties::parse(properties).ok()?.headers?;
+        headers.get(header).map(|value| delay_ms(&value))
     }
 
     /// Whether there is anything for a long head to say.

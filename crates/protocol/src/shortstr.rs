@@ -59,6 +59,13 @@ impl<'a> ShortStr<'a> {
         std::str::from_utf8(self.0).map_err(|_| DecodeError::BadUtf8)
     }
 
+    /// Whether it is UTF-8. Quicker than [`Self::as_str`] for the names of each publish.
+    #[inline]
+    #[must_use]
+    pub fn is_text(&self) -> bool {
+        self.0.is_ascii() || self.as_str().is_ok()
+    }
+
     /// The text, with replacement characters where it is not UTF-8. Borrows if it can.
     #[must_use]
     pub fn to_string_lossy(&self) -> std::borrow::Cow<'a, str> {

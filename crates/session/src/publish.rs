@@ -141,10 +141,7 @@ pub(crate) fn whole_publish(
     let Method::BasicPublish(publish) = Method::decode(method.payload).ok()? else {
         return None;
     };
-    if publish.immediate
-        || publish.exchange.as_str().is_err()
-        || publish.routing_key.as_str().is_err()
-    {
+    if publish.immediate || !publish.exchange.is_text() || !publish.routing_key.is_text() {
         return None;
     }
     let mut end = method.payload.len() + FRAME_OVERHEAD;

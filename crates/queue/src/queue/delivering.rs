@@ -190,7 +190,7 @@ impl Queue {
     }
 
     /// Takes the first ready message that has not expired. Its record is in memory.
-    #[inline]
+    #[inline(always)]
     fn take_next(&mut self, context: &mut impl Context) -> Option<Seen> {
         loop {
             let seen = self.see_in_line(self.ready.first()?, context).ok()?;

@@ -54,7 +54,7 @@ pub(super) struct Reading {
 }
 
 impl Seen {
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(position: u64, record: &Record<'_>) -> Self {
         Self {
             position,
@@ -77,12 +77,20 @@ impl Queue {
     }
 
     /// Looks at a ready message, for work that goes on with those behind it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn see_in_line(
         &mut self,
         position: u64,
         context: &mut impl Context,
     ) -> Result<Seen, Miss> {
+        if let Some(record) = self.records.get(position) {
+            return Ok(Seen::of(position, &record));
+        }
+        self.fetch_in_line(position, context)
+    }
+
+    #[cold]
+    fn fetch_in_line(&mut self, position: u64, context: &mut impl Context) -> Result<Seen, Miss> {
         self.see(position, context).inspect_err(|_| {
             self.want_next(position, |queue, count| {
                 let next = queue.ready.behind(None, u64::MAX).take(count);

@@ -58,14 +58,15 @@ impl Publisher {
         draft: &Draft<'_>,
         then: impl FnOnce(&mut Self, &Draft<'_>, &[Hop], ByHeaders<'_>) -> R,
     ) -> Result<R, Refusal> {
+        let mut hops = Hops::new();
         if !property_flags(draft.properties).is_ok_and(|f| f.has_headers()) {
-            let hops = self.way(author, draft, &[])?;
+            self.way(author, draft, &[], &mut hops)?;
             return Ok(then(self, draft, &hops, ByHeaders::default()));
         }
         let properties = Properties::parse(draft.properties)
             .map_err(|_| Refusal::new(SYNTAX_ERROR, "malformed properties"))?;
         let copies = copies::of(properties.headers.unwrap_or_default())?;
-        let hops = self.way(author, draft, &copies)?;
+        self.way(author, draft, &copies, &mut hops)?;
         let flags = self.flags(&hops, &properties)?;
         let keeps_bcc = flags.has(Flags::BLIND_COPIES);
         let rewritten = (!keeps_bcc)
@@ -165,14 +166,15 @@ impl Publisher {
     }
 
     /// The way of a message, if its author may use all of its keys: remembered, or found in the
-    /// routing table.
+    /// routing table. It is written in place, since moving what was just written stalls.
     #[inline]
     fn way(
         &mut self,
         author: &Author<'_>,
         draft: &Draft<'_>,
         copies: &[u8],
-    ) -> Result<Hops, Refusal> {
+        hops: &mut Hops,
+    ) -> Result<(), Refusal> {
         let sought = Sought {
             exchange: draft.exchange,
             key: draft.routing_key,
@@ -180,15 +182,19 @@ impl Publisher {
         };
         let version = self.node.metadata().table().version();
         let Some(known) = self.cache.find(version, sought) else {
-            return self.find_route(author, draft, sought);
+            *hops = self.find_route(author, draft, sought)?;
+            return Ok(());
         };
-        let hops = known.hops.into();
+        match known.hops {
+            [only] => hops.push(*only),
+            all => hops.extend_from_slice(all),
+        }
         self.node.access.denials.count(known.denied);
         self.passing.count(known.number, known.hops.len());
         self.passing
             .intake
             .count(draft.body.len(), known.hops.len());
-        Ok(hops)
+        Ok(())
     }
 
     fn find_route(
