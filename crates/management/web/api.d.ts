@@ -64,6 +64,8 @@ export type Member = {
   cluster_links: { name: string }[];
 };
 
+export type Cluster = { members: { name: string; voter: boolean }[] };
+
 export type Placement = { shard: number; leader: string | null; replicas: string[] | null };
 export type Move = { shard: number; what: string; from: string | null; to: string | null };
 export type Ring = {

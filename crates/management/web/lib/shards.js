@@ -8,13 +8,30 @@
  * @param {Ring} ring @returns {Placement[]}
  */
 export function served({ members, placements }) {
-  const up = new Set(members.filter(({ up }) => up).map(({ name }) => name));
+  const up = namesUp(members);
   return placements.map((placement) => {
     const { leader, replicas } = placement;
-    const hasMajority =
-      !!replicas && replicas.filter((node) => up.has(node)).length * 2 > replicas.length;
+    const hasMajority = isMajority(up, replicas ?? []);
     return { ...placement, leader: leader && up.has(leader) && hasMajority ? leader : null };
   });
+}
+
+/** @param {Ring["members"]} members */
+const namesUp = (members) => new Set(members.filter(({ up }) => up).map(({ name }) => name));
+
+/** @param {Set<string>} up @param {string[]} group */
+export const isMajority = (up, group) =>
+  group.filter((node) => up.has(node)).length * 2 > group.length;
+
+/**
+ * Whether a node has a replica of a shard that lacks its majority.
+ * @param {Ring | undefined} ring @param {string} node
+ */
+export function isAwaited(ring, node) {
+  const up = namesUp(ring?.members ?? []);
+  return !!ring?.placements.some(
+    ({ replicas }) => replicas?.includes(node) && !isMajority(up, replicas),
+  );
 }
 
 /** @param {Ring | undefined} ring Only monitors see it. */

@@ -1,10 +1,10 @@
 // The cluster's troubles in words, each with its remedy; the worst come first.
 
 import { h } from "../lib/dom.js";
-/** @import { History, Member, Overview, Ring } from "../api.js" */
+/** @import { Cluster, History, Member, Overview, Ring } from "../api.js" */
 import { bytes, counted, number, rate } from "../lib/format.js";
 import { session } from "../lib/session.js";
-import { holdsShards, unled } from "../lib/shards.js";
+import { holdsShards, isAwaited, isMajority, unled } from "../lib/shards.js";
 import { address } from "../lib/view.js";
 import { link, notice } from "./widgets.js";
 
@@ -17,6 +17,7 @@ const UNATTENDED_MIN = 1000;
  * @property {History} history
  * @property {Member[]} nodes Empty for users who may not see them.
  * @property {Ring | undefined} ring
+ * @property {Cluster | undefined} cluster Asked for only while a node is down.
  * @property {string[]} checks The reasons why those of `CHECKS` have failed, or empty texts.
  */
 
@@ -51,8 +52,30 @@ export function unledNotice(shards) {
   );
 }
 
+/** @param {Findings} findings In a large cluster, not every node votes. */
+function lacksMajority({ cluster, nodes }) {
+  if (!cluster) return false;
+  const running = new Set(nodes.filter(({ running }) => running).map(({ name }) => name));
+  return !isMajority(
+    running,
+    cluster.members.filter(({ voter }) => voter).map(({ name }) => name),
+  );
+}
+
 /** @param {Findings} findings */
-function* ofCluster({ checks: [unhealthy, alarm, expiry], nodes, ring, overview }) {
+function* ofCluster(findings) {
+  const {
+    checks: [unhealthy, alarm, expiry],
+    nodes,
+    ring,
+    overview,
+  } = findings;
+  if (lacksMajority(findings))
+    yield notice(
+      "bad",
+      "This node reaches no majority of the cluster",
+      "Start the nodes that are down with their data folders, or mend the network to them. Until then, none can be forgotten or replaced.\nIf their data is lost, restore all nodes from one backup, or start all with empty folders and import your definitions, without messages. “Backup and restore” in the manual has the steps.",
+    );
   if (unhealthy)
     yield notice(
       "bad",
@@ -89,13 +112,20 @@ function* ofCluster({ checks: [unhealthy, alarm, expiry], nodes, ring, overview 
 }
 
 /** @param {Member} node @param {Findings} findings */
-function* ofNode(node, { nodes, ring, checks: [unhealthy] }) {
+function* ofNode(node, findings) {
+  const {
+    nodes,
+    ring,
+    checks: [unhealthy],
+  } = findings;
   const { name } = node;
   if (!node.running) {
     yield notice(
       "bad",
       `${name} is down`,
-      `Start it again, and stop no other node meanwhile. If it is gone for good, run “warrenctl cluster forget ${name}”.`,
+      lacksMajority(findings) || isAwaited(ring, name)
+        ? "Start it again with its data folder: the nodes that run cannot take its place."
+        : `Start it again, and stop no other node meanwhile. If it is gone for good, run “warrenctl cluster forget ${name}”.`,
     );
     return;
   }

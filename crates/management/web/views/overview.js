@@ -28,7 +28,10 @@ export class OverviewView extends View {
     ]);
     // A node without a majority refuses this, and its troubles must show all the same.
     const totals = vhost && (checks[0] ? {} : await get(path`vhosts/${vhost}`));
-    return { overview, history, nodes, ring, checks, totals };
+    const cluster = nodes.some((/** @type {Member} */ node) => !node.running)
+      ? await get("cluster")
+      : undefined;
+    return { overview, history, nodes, ring, cluster, checks, totals };
   }
 
   /** @param {Data} data */
