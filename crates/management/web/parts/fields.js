@@ -41,7 +41,7 @@ export function nameField(fixed) {
 
 /** @param {string} label @param {string} name */
 export function checkbox(label, name, checked = false) {
-  return h("label", "row", h("input", { type: "checkbox", name, checked }), label);
+  return h("label", "check", h("input", { type: "checkbox", name, checked }), label);
 }
 
 /**
@@ -62,13 +62,17 @@ export function pairsField(label, name, offered = [], given = {}) {
 
 /** @param {string} text @returns {[string, string][]} */
 export function splitPairs(text) {
+  const seen = new Set();
   return text
     .split("\n")
     .filter((line) => line.trim())
     .map((line) => {
       const at = line.indexOf("=");
       if (at < 1) throw new Error(`“${line}” is not of the form name = value.`);
-      return [line.slice(0, at).trim(), line.slice(at + 1).trim()];
+      const name = line.slice(0, at).trim();
+      if (seen.has(name)) throw new Error(`“${name}” is given twice.`);
+      seen.add(name);
+      return [name, line.slice(at + 1).trim()];
     });
 }
 

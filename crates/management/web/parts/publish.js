@@ -6,7 +6,7 @@ import { ask } from "./dialog.js";
 import { checkbox, field, input, pairsField, readPairs, splitPairs } from "./fields.js";
 import { button } from "./widgets.js";
 
-const PROPERTIES = [
+const OFFERED = [
   "content_type",
   "message_id",
   "correlation_id",
@@ -14,6 +14,17 @@ const PROPERTIES = [
   "expiration",
   "priority",
 ];
+/** The API passes over other names without a word, as RabbitMQ's does. */
+const KNOWN = [
+  ...OFFERED,
+  "app_id",
+  "cluster_id",
+  "content_encoding",
+  "delivery_mode",
+  "timestamp",
+  "type",
+  "user_id",
+].sort();
 /** All other properties are strings, even `expiration`. */
 const NUMBERS = ["priority", "timestamp", "delivery_mode"];
 
@@ -33,7 +44,7 @@ export function publishButton(vhost, exchange, queue) {
           checkbox("Decode from base64", "base64"),
         ),
         pairsField("Headers", "headers"),
-        pairsField("Properties", "properties", PROPERTIES),
+        pairsField("Properties", "properties", OFFERED),
       ],
       async act(form) {
         const { routed } = await post(path`exchanges/${vhost}/${exchange}/publish`, {
@@ -52,6 +63,11 @@ export function publishButton(vhost, exchange, queue) {
 /** @param {Record<string, string>} form */
 function properties(form) {
   const typed = readPairs(form.properties);
+  const unknown = Object.keys(typed).find((name) => !KNOWN.includes(name));
+  if (unknown !== undefined)
+    throw new Error(
+      `There is no property “${unknown}”. Use one of ${KNOWN.join(", ")}, or make it a header.`,
+    );
   const given = splitPairs(form.properties).map(([name, text]) => [
     name,
     NUMBERS.includes(name) ? typed[name] : text,

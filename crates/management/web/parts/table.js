@@ -21,6 +21,8 @@ import { empty } from "./widgets.js";
 const ROWS_MAX = 200;
 /** With more columns, a phone shows each row as a name with its values below. Buttons take two. */
 const PHONE_COLUMNS_MAX = 3;
+/** A phone has to break such a word for its table to fit. Shorter ones stay whole. */
+const LONG_WORD = /\S{13}/;
 
 /**
  * @template Row
@@ -64,8 +66,9 @@ const classes = ({ count, end, wide }) => `${count || end ? "end" : ""} ${wide ?
 /** @template Row @param {Column<Row>} column @param {Row} row */
 function cell(column, row) {
   const value = column.count?.(row);
-  const kind = `${classes(column)} ${column.count && !value ? "muted" : ""}`;
   const content = column.count ? number(value) : column.cell?.(row);
+  const isWhole = typeof content === "string" && !LONG_WORD.test(content);
+  const kind = `${classes(column)} ${column.count && !value ? "muted" : ""} ${isWhole ? "whole" : ""}`;
   return h("td", { class: kind, "data-title": column.title || null }, content);
 }
 
