@@ -119,10 +119,10 @@ export const GROUPS = [
 ];
 
 /** @param {Section} section @param {string[]} names @param {URLSearchParams} query */
-export async function openView({ name, all, one }, names, query) {
+export async function openView({ name, title, all, one }, names, query) {
   const single = names.length > 0 && one;
   const Kind = await (single || all)();
   const element = `warren-${single ? "one-of-" : ""}${name || "overview"}`;
   if (!customElements.get(element)) customElements.define(element, Kind);
-  return new Kind(names, query);
+  return Object.assign(new Kind(names, query), { caption: single ? names.at(-1) : title });
 }

@@ -67,6 +67,9 @@ export function update(parent, ...content) {
 
 /** @param {Element} old @param {Element} fresh */
 function adapt(old, fresh) {
+  // Once somebody has chosen an option, its attribute no longer selects it.
+  if (old instanceof HTMLOptionElement && !old.defaultSelected && fresh.hasAttribute("selected"))
+    old.selected = true;
   for (const name of old.getAttributeNames()) {
     if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   }

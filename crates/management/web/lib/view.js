@@ -14,10 +14,12 @@ export const address = (...names) => `#/${names.map(encodeURIComponent).join("/"
 /** @template Data */
 export class View extends HTMLElement {
   periodMs = 5000;
+  /** Its heading while it has nothing to show. */
+  caption = "";
   /** @type {Data | undefined} */
   #data;
-  #failure = "";
-  #isGone = false;
+  /** @type {unknown} Why the last load has failed. */
+  #failure;
   #loadedAt = new Date();
   #timer = 0;
   /** An answer counts only if no newer question was asked. */
@@ -59,13 +61,11 @@ export class View extends HTMLElement {
     const [turn, begun] = [this.#cancel(), performance.now()];
     const [outcome] = await Promise.allSettled([this.load()]);
     if (turn !== this.#turn) return;
-    this.#isGone = false;
     if (outcome.status === "fulfilled") {
-      [this.#data, this.#failure, this.#loadedAt] = [outcome.value, "", new Date()];
+      [this.#data, this.#failure, this.#loadedAt] = [outcome.value, undefined, new Date()];
     } else {
-      this.#failure = reason(outcome.reason);
-      this.#isGone = outcome.reason instanceof Refusal && outcome.reason.status === 404;
-      if (this.#isGone) this.#data = undefined;
+      this.#failure = outcome.reason;
+      if (statusOf(this.#failure) === 404) this.#data = undefined;
     }
     // A node that takes long is asked less often.
     const pause = Math.max(this.periodMs, Math.min(15_000, 3 * (performance.now() - begun)));
@@ -74,15 +74,13 @@ export class View extends HTMLElement {
   }
 
   draw() {
-    if (this.#isGone) return update(this, absence(this.#failure));
-    const data = this.#data;
-    const age = data && `The view is from ${this.#loadedAt.toLocaleTimeString()}. Trying again.`;
-    const said = [h("strong", "", this.#failure), h("p", "", age || "")];
-    update(
-      this,
-      this.#failure && h("div", { class: "notice bad", role: "alert" }, said),
-      data ? this.render(data) : !this.#failure && h("p", "loading", "Loading…"),
-    );
+    const [data, failure] = [this.#data, this.#failure];
+    if (statusOf(failure) === 404) return update(this, absence(reason(failure)));
+    if (data) {
+      const age = `The view is from ${this.#loadedAt.toLocaleTimeString()}. Trying again.`;
+      update(this, !!failure && trouble(failure, age), this.render(data));
+    } else if (failure) update(this, h("h1", "", this.caption), trouble(failure, "Trying again."));
+    else update(this, h("p", "loading", "Loading…"));
   }
 
   /**
@@ -90,23 +88,52 @@ export class View extends HTMLElement {
    * @param {Record<string, string>} changes
    */
   choose(changes, delayMs = 0) {
+    this.record(changes);
+    this.#cancel();
+    this.#timer = setTimeout(() => this.refresh(), delayMs);
+  }
+
+  /** @param {Record<string, string>} changes For the address only: nothing is loaded. */
+  record(changes) {
     for (const [name, value] of Object.entries(changes)) {
       if (value) this.query.set(name, value);
       else this.query.delete(name);
     }
     const [place] = location.hash.split("?");
     history.replaceState(null, "", this.query.size ? `${place}?${this.query}` : place);
-    this.#cancel();
-    this.#timer = setTimeout(() => this.refresh(), delayMs);
   }
+}
+
+/** @param {unknown} failure */
+const statusOf = (failure) => failure instanceof Refusal && failure.status;
+
+const sectionName = () => location.hash.slice(2).split(/[/?]/)[0];
+
+/** @param {unknown} failure @param {string} outlook */
+function trouble(failure, outlook) {
+  const alert = { class: "notice bad", role: "alert" };
+  if (statusOf(failure) !== 503)
+    return h("div", alert, h("strong", "", reason(failure)), h("p", "", outlook));
+  const overview = h("a", { href: address("") }, "overview");
+  return h(
+    "div",
+    alert,
+    h("strong", "", "The cluster cannot answer this now"),
+    h(
+      "p",
+      "",
+      sectionName() && ["The ", overview, " says what is wrong and what to do. "],
+      outlook,
+    ),
+    h("small", "", `The node says: ${reason(failure)}.`),
+  );
 }
 
 /** @param {string} why Objects come and go with their clients: that is no fault of the node. */
 function absence(why) {
-  const [section] = location.hash.slice(2).split(/[/?]/);
   return [
     h("h1", "", "Not there"),
     h("p", { role: "alert" }, `The node says: ${why}.`),
-    h("p", "", h("a", { class: "button", href: address(section) }, "Back to the list")),
+    h("p", "", h("a", { class: "button", href: address(sectionName()) }, "Back to the list")),
   ];
 }

@@ -7,6 +7,7 @@
 import { get, Refusal } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
 import { number } from "../lib/format.js";
+import { scope } from "../lib/session.js";
 import { TYPING_MS } from "../lib/view.js";
 import { table } from "./table.js";
 
@@ -30,7 +31,8 @@ export class Listing {
   /** @param {Record<string, string>} changes */
   #choose(changes, delayMs = 0) {
     const own = Object.entries({ page: "", ...changes }).map(([k, v]) => [this.prefix + k, v]);
-    this.view.choose(Object.fromEntries(own), delayMs);
+    // Whoever gets the link has to search the same list.
+    this.view.choose({ ...Object.fromEntries(own), scope: scope.get() ?? "" }, delayMs);
   }
 
   /** @param {string} target @returns {Promise<Page<Row>>} */
@@ -60,18 +62,21 @@ export class Listing {
     return this.load(target);
   }
 
-  /** @param {Page<Row>} page @param {string} things @param {(Column<Row> | false)[]} columns */
-  card(page, things, columns) {
-    const head = h("header", "", this.search(things), this.pager(page));
+  /**
+   * @param {Page<Row>} page @param {string} things @param {(Column<Row> | false)[]} columns
+   * @param {string} [by] What the node searches, where people would expect more of "the name".
+   */
+  card(page, things, columns, by) {
+    const head = h("header", "", this.search(by ? `by ${by}` : things), this.pager(page));
     return h("section", "card", head, this.table(page, things, columns));
   }
 
-  /** @param {string} things */
-  search(things) {
+  /** @param {string} what */
+  search(what) {
     return h("input", {
       type: "search",
-      placeholder: `Find ${things}`,
-      "aria-label": `Find ${things}`,
+      placeholder: `Find ${what}`,
+      "aria-label": `Find ${what}`,
       title: "A part of the name, or a regular expression that begins with ^",
       value: this.#chosen("name"),
       oninput: withValue((name) => this.#choose({ name }, TYPING_MS)),

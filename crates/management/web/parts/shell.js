@@ -52,6 +52,8 @@ export class Shell extends HTMLElement {
 
   async #show() {
     const { section, names, query } = place();
+    const passedOn = query.get("scope");
+    if (passedOn) scope.set(passedOn);
     const standIn = section
       ? h("p", "loading", "Loading…")
       : notice("warn", "There is no such view for you.");

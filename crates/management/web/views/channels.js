@@ -49,7 +49,7 @@ export class ChannelsView extends View {
   render(page) {
     return [
       heading("Channels", counted(page.total_count, "channel")),
-      this.#listing.card(page, "channels", channelColumns()),
+      this.#listing.card(page, "channels", channelColumns(), "address"),
     ];
   }
 }

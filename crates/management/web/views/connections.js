@@ -1,6 +1,7 @@
 // Client connections: their list, and one of them.
 
 /** @import { Channel, Connection, Page } from "../api.js" */
+/** @import { Column } from "../parts/table.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, counted, plain, rate } from "../lib/format.js";
@@ -28,38 +29,38 @@ export class ConnectionsView extends View {
   render(page) {
     return [
       heading("Connections", counted(page.total_count, "connection")),
-      this.#listing.card(page, "connections", [
-        {
-          title: "Name",
-          cell: (c) => [
-            link("connections", c.name),
-            h("small", "", plain(c.user_provided_name ?? "")),
-          ],
-          sort: "name",
-        },
-        vhostColumn(),
-        { title: "User", cell: (c) => c.user, sort: "user" },
-        { title: "Node", cell: (c) => c.node, sort: "node", wide: true },
-        { title: "State", cell: (c) => state(c.state), sort: "state" },
-        { title: "Channels", count: (c) => c.channels, sort: "channels", wide: true },
-        {
-          title: "From client",
-          cell: (c) => throughput(c, "recv_oct"),
-          sort: "recv_oct_details.rate",
-          end: true,
-          wide: true,
-        },
-        {
-          title: "To client",
-          cell: (c) => throughput(c, "send_oct"),
-          sort: "send_oct_details.rate",
-          end: true,
-          wide: true,
-        },
-      ]),
+      this.#listing.card(page, "connections", columns(), "address or connection name"),
     ];
   }
 }
+
+/** @returns {(Column<Connection> | false)[]} */
+const columns = () => [
+  {
+    title: "Name",
+    cell: (c) => [link("connections", c.name), h("small", "", plain(c.user_provided_name ?? ""))],
+    sort: "name",
+  },
+  vhostColumn(),
+  { title: "User", cell: (c) => c.user, sort: "user" },
+  { title: "Node", cell: (c) => c.node, sort: "node", wide: true },
+  { title: "State", cell: (c) => state(c.state), sort: "state" },
+  { title: "Channels", count: (c) => c.channels, sort: "channels", wide: true },
+  {
+    title: "From client",
+    cell: (c) => throughput(c, "recv_oct"),
+    sort: "recv_oct_details.rate",
+    end: true,
+    wide: true,
+  },
+  {
+    title: "To client",
+    cell: (c) => throughput(c, "send_oct"),
+    sort: "send_oct_details.rate",
+    end: true,
+    wide: true,
+  },
+];
 
 /** @extends {View<[Connection, Page<Channel>]>} */
 export class ConnectionView extends View {
