@@ -16,6 +16,12 @@ export const token = {
   },
 };
 
+/**
+ * Browsers resolve dots even if they are escaped, and the request would hit another object.
+ * @param {string} name
+ */
+export const isAddressable = (name) => !["", ".", ".."].includes(name);
+
 /** An answer other than success. */
 export class Refusal extends Error {
   /** @param {number} status @param {string} reason */
@@ -30,8 +36,7 @@ export class Refusal extends Error {
  * @param {TemplateStringsArray} parts @param {string[]} names
  */
 export function path(parts, ...names) {
-  // Browsers resolve dots even if they are escaped, and the request would hit another object.
-  const bad = names.find((name) => ["", ".", ".."].includes(name));
+  const bad = names.find((name) => !isAddressable(name));
   if (bad !== undefined) throw new Error(`A browser cannot address the name “${bad}”.`);
   return String.raw({ raw: parts }, ...names.map(encodeURIComponent));
 }
@@ -75,6 +80,17 @@ export async function send(method, target, body, headers) {
 /** @template T @param {string} target @param {Query} query @returns {Promise<T>} */
 export async function get(target, query = {}) {
   return (await send("GET", target + search(query))).json();
+}
+
+/** @param {string} target */
+export async function exists(target) {
+  try {
+    await get(target);
+    return true;
+  } catch (error) {
+    if (error instanceof Refusal && error.status === 404) return false;
+    throw error;
+  }
 }
 
 /** @template T @param {string} target @param {object} body @returns {Promise<T>} */

@@ -34,13 +34,19 @@ export class Login extends HTMLElement {
       const { user, password } = valuesOf(form);
       logIn(user, password).then(
         () => this.done(),
-        (error) => failure.replaceChildren(reason(error)),
+        (error) => failure.replaceChildren(explained(reason(error), user)),
       );
     };
     document.title = "Warren";
     this.replaceChildren(form);
     form.querySelector("input")?.focus();
   }
+}
+
+/** @param {string} refusal The API has RabbitMQ's words. @param {string} user */
+function explained(refusal, user) {
+  if (refusal !== "Not management user") return refusal;
+  return `“${user}” has no tag that opens this page. An administrator can add “management” under Users, or run “warrenctl user set-tags NAME management”.`;
 }
 
 customElements.define("warren-login", Login);

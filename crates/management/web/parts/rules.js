@@ -1,7 +1,7 @@
 // The rules that hold for a queue, with the source of each.
 
 /** @import { Queue, Rule } from "../api.js" */
-import { search } from "../lib/api.js";
+import { exists, isAddressable, path, search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, exchangeName, plain } from "../lib/format.js";
 import { address } from "../lib/view.js";
@@ -31,13 +31,29 @@ function inWords({ key, value }) {
   return words && h("small", "", words);
 }
 
-/** @param {Queue} queue */
-export function deadLetters({ vhost, rules }) {
-  const [exchange, key] = ["exchange", "routing-key"].map((part) => {
-    const rule = rules?.find(({ key }) => key === `dead-letter-${part}`);
-    return rule && plain(rule.value);
-  });
+/**
+ * Rules may name exchanges that nobody has declared.
+ * @param {string} vhost @param {(string | undefined)[]} names
+ */
+export async function missingExchanges(vhost, names) {
+  const asked = [...new Set(names.map((name) => name ?? ""))].filter(isAddressable);
+  const found = await Promise.all(asked.map((name) => exists(path`exchanges/${vhost}/${name}`)));
+  return asked.filter((_, place) => !found[place]);
+}
+
+/** @param {Queue} queue @param {"exchange" | "routing-key"} part */
+export function deadLetterRule({ rules }, part) {
+  const rule = rules?.find(({ key }) => key === `dead-letter-${part}`);
+  return rule && plain(rule.value);
+}
+
+/** @param {Queue} queue @param {string[]} missing Exchanges that do not exist. */
+export function deadLetters(queue, missing) {
+  const { vhost } = queue;
+  const [exchange, key] = [deadLetterRule(queue, "exchange"), deadLetterRule(queue, "routing-key")];
   if (exchange === undefined) return "have no exchange";
+  if (missing.includes(exchange))
+    return h("span", "lacking", `reach no queue: their exchange “${exchange}” does not exist`);
   const href = address("topology") + search({ vhost, exchange: exchangeName(exchange), key });
   return h(
     "span",

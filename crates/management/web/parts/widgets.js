@@ -1,9 +1,11 @@
 // The small pieces that views are made of.
 
-/** @import { Declared, Fields } from "../api.js" */
+/** @import { Declared, Fields, Named, Permitted } from "../api.js" */
 /** @import { Content } from "../lib/dom.js" */
+import { search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { exchangeName, plain } from "../lib/format.js";
+import { has, session } from "../lib/session.js";
 import { address } from "../lib/view.js";
 
 /** @param {string} title @param {Content} below @param {Content[]} actions */
@@ -26,6 +28,19 @@ export function button(label, act, kind) {
 /** @param {string} tone @param {string} title @param {Content} [more] */
 export function notice(tone, title, more) {
   return h("div", `notice ${tone}`, h("strong", "", title), h("p", "", more));
+}
+
+/**
+ * Why an object has no buttons, if the user may do nothing with it.
+ * @param {Named} object @param {string} kind @param {Permitted} may
+ */
+export function unpermitted({ vhost, name }, kind, may) {
+  if (Object.values(may).some((names) => names.includes(name))) return undefined;
+  const href = address("permissions") + search({ user: session.name });
+  const remedy = has("administrator")
+    ? ["An administrator needs them, too. Set ", h("a", { href }, "your permissions"), "."]
+    : "An administrator can widen them.";
+  return notice("accent", `Your permissions in ${vhost} do not cover this ${kind}`, remedy);
 }
 
 /** @param {string} text */

@@ -33,8 +33,11 @@ export class Graph {
   /** The bindings that the edges stand for. */
   bindings = 0;
 
-  /** @param {Topology} topology @param {Explanation | undefined} trace @param {Set<string>} unfolded */
-  constructor(topology, trace, unfolded) {
+  /**
+   * @param {Topology} topology @param {Explanation | undefined} trace @param {Set<string>} unfolded
+   * @param {string[]} missing Alternate exchanges that do not exist.
+   */
+  constructor(topology, trace, unfolded, missing) {
     const steps = new Map(trace?.steps.slice(0, UNFOLDED).map((step) => [step.exchange, step]));
     const sources = new Map(topology.exchanges.map((source) => [source.name, source]));
     const diverting = trace?.steps.map(({ via }) => typeof via !== "string" && via.alternate_of);
@@ -49,6 +52,7 @@ export class Graph {
       const alternate = (source ?? step)?.alternate;
       if (!alternate) continue;
       const to = this.#box("exchange", alternate);
+      if (missing.includes(alternate)) to.note = "does not exist";
       connect(from, to, {
         label: "alternate",
         dashed: true,
@@ -74,7 +78,8 @@ export class Graph {
     const shown = ranked
       .splice(0, isUnfolded ? UNFOLDED : FOLDED)
       .sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
-    for (const [id, end] of shown) this.#addEnd(from, end, verdicts.get(id) ?? []);
+    const type = (source ?? step)?.type;
+    for (const [id, end] of shown) this.#addEnd(from, type, end, verdicts.get(id) ?? []);
     const hidden = Math.max(source?.end_count ?? 0, ends.size) - shown.length;
     if (!hidden && shown.length <= FOLDED) return;
     const fold = this.#box("fold", from.name);
@@ -84,17 +89,17 @@ export class Graph {
     connect(from, fold, { dashed: true, lit: ranked.some(([id]) => isLit(id)) });
   }
 
-  /** @param {Box} from @param {End} end @param {Verdict[]} verdicts */
-  #addEnd(from, end, verdicts) {
+  /** @param {Box} from @param {string | undefined} type @param {End} end @param {Verdict[]} verdicts */
+  #addEnd(from, type, end, verdicts) {
     const to = this.#box(kindOf(end), end.name);
     if (!end.is_exchange && end.messages !== undefined) {
       to.rate = end.rate ?? 0;
       to.note = noted(counted(end.messages, "message"), to.rate);
     }
     const match = verdicts.find(({ matched }) => matched);
-    // Headers stand in for an empty key. Their default mode would crowd out what tells them apart.
-    const key = match?.routing_key || end.keys[0].replace('x-match="all"', "").trim();
-    const label = key + (end.bindings > 1 ? ` +${end.bindings - 1}` : "");
+    const label =
+      condition(type, end, match ?? verdicts[0]) +
+      (end.bindings > 1 ? ` +${end.bindings - 1}` : "");
     connect(from, to, {
       label,
       lit: !!match,
@@ -120,6 +125,30 @@ export class Graph {
     this.boxes.set(id, box);
     return box;
   }
+}
+
+/**
+ * Whether a binding's arguments count, and not its key. A delaying exchange may be of either sort.
+ * @param {string | undefined} type @param {Verdict} binding
+ */
+export function matchesHeaders(type, binding) {
+  if (type === "x-delayed-message") return Object.keys(binding.arguments).length > 0;
+  return type === "headers";
+}
+
+/**
+ * What an exchange of this type asks of a message on its way to an end.
+ * @param {string | undefined} type @param {End} end @param {Verdict | undefined} verdict
+ */
+function condition(type, end, verdict) {
+  if (type === "fanout") return "";
+  if (verdict && !matchesHeaders(type, verdict)) return verdict.routing_key;
+  const headers = Object.entries(verdict?.arguments ?? {});
+  const text = verdict
+    ? headers.map(([k, v]) => `${k}=${JSON.stringify(v)}`).join(" ")
+    : end.keys[0];
+  // The default mode of headers would crowd out what tells them apart.
+  return text.replace('x-match="all"', "").trim();
 }
 
 /** @param {End} end */

@@ -11,8 +11,19 @@ import { ask, destroyButton } from "../parts/dialog.js";
 import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { publishButton } from "../parts/publish.js";
+import { missingExchanges } from "../parts/rules.js";
 import { vhostColumn } from "../parts/table.js";
-import { button, card, exchangeLink, facts, features, heading, pairs } from "../parts/widgets.js";
+import {
+  button,
+  card,
+  exchangeLink,
+  facts,
+  features,
+  heading,
+  notice,
+  pairs,
+  unpermitted,
+} from "../parts/widgets.js";
 
 const TYPES = ["direct", "topic", "fanout", "headers", "x-consistent-hash", "x-delayed-message"];
 const ARGUMENTS = ["alternate-exchange", "hash-header", "hash-property", "x-delayed-type"];
@@ -50,7 +61,7 @@ export class ExchangesView extends View {
   }
 }
 
-/** @typedef {{exchange: Declared, from: Page<Binding>, to: Page<Binding>, may: Permitted}} Data */
+/** @typedef {{exchange: Declared, from: Page<Binding>, to: Page<Binding>, may: Permitted, missing: string[]}} Data */
 
 /** @extends {View<Data>} */
 export class ExchangeView extends View {
@@ -64,12 +75,15 @@ export class ExchangeView extends View {
       this.#from.load(),
       this.#to.load(),
     ]);
-    const may = await permitted(vhost, [name, ...namesIn(from), ...namesIn(to)]);
-    return { exchange, from, to, may };
+    const [may, missing] = await Promise.all([
+      permitted(vhost, [name, ...namesIn(from), ...namesIn(to)]),
+      missingExchanges(vhost, [alternate(exchange)]),
+    ]);
+    return { exchange, from, to, may, missing };
   }
 
   /** @param {Data} data */
-  render({ exchange, from, to, may }) {
+  render({ exchange, from, to, may, missing }) {
     const [vhost, name] = this.names;
     const href = address("topology") + search({ vhost, exchange: name });
     const loss = `Its bindings (${number(from.total_count + to.total_count)}) go with it. Queues stay.`;
@@ -90,6 +104,13 @@ export class ExchangeView extends View {
             address("exchanges"),
           ),
       ),
+      unpermitted(exchange, "exchange", may),
+      missing.length > 0 &&
+        notice(
+          "warn",
+          `Its alternate exchange “${missing[0]}” does not exist`,
+          "Messages that match no binding reach no queue until it is declared.",
+        ),
       card(
         "Details",
         facts({
@@ -103,6 +124,12 @@ export class ExchangeView extends View {
       this.#to.card("Receives from", to, may),
     ];
   }
+}
+
+/** @param {Declared} exchange An argument wins over a policy. */
+function alternate({ arguments: given, effective_policy_definition: byPolicy }) {
+  const name = given["alternate-exchange"] ?? byPolicy?.["alternate-exchange"];
+  return typeof name === "string" ? name : undefined;
 }
 
 function declare() {

@@ -10,10 +10,20 @@ import { Bindings, namesIn } from "../parts/bindings.js";
 import { consumersCard } from "../parts/consumers.js";
 import { Messages } from "../parts/messages.js";
 import { messageActions, parkedActions, queueActions } from "../parts/queue-actions.js";
-import { deadLetters, rulesCard } from "../parts/rules.js";
+import { deadLetterRule, deadLetters, missingExchanges, rulesCard } from "../parts/rules.js";
 import { table } from "../parts/table.js";
 import { traffic } from "../parts/traffic.js";
-import { card, empty, facts, features, heading, notice, pairs, state } from "../parts/widgets.js";
+import {
+  card,
+  empty,
+  facts,
+  features,
+  heading,
+  notice,
+  pairs,
+  state,
+  unpermitted,
+} from "../parts/widgets.js";
 
 /**
  * @typedef {object} Data
@@ -22,6 +32,7 @@ import { card, empty, facts, features, heading, notice, pairs, state } from "../
  * @property {Page<Binding>} bindings
  * @property {Permitted} may
  * @property {Replicas | undefined} replicas
+ * @property {string[]} missing Its dead-letter exchange, if that does not exist.
  */
 
 /** @extends {View<Data>} */
@@ -30,6 +41,21 @@ export class QueueView extends View {
   #ready = new Messages(this, "messages");
   #parked = new Messages(this, "parked");
 
+  #lookAgain = () => {
+    this.#ready.lookAgain();
+    this.#parked.lookAgain();
+  };
+
+  connectedCallback() {
+    addEventListener("warren-change", this.#lookAgain);
+    super.connectedCallback();
+  }
+
+  disconnectedCallback() {
+    removeEventListener("warren-change", this.#lookAgain);
+    super.disconnectedCallback();
+  }
+
   async load() {
     const [vhost, name] = this.names;
     const [queue, history, bindings] = await Promise.all([
@@ -37,15 +63,18 @@ export class QueueView extends View {
       get("history", { vhost, queue: name }),
       this.#bindings.load(),
     ]);
-    const [may, replicas] = await Promise.all([
+    const [may, replicas, missing] = await Promise.all([
       permitted(vhost, [name, "amq.default", ...namesIn(bindings)]),
       queue.members && get(path`queues/quorum/${vhost}/${name}/status`),
+      missingExchanges(vhost, [deadLetterRule(queue, "exchange")]),
     ]);
-    return { queue, history, bindings, may, replicas };
+    // Their card goes, and must not come back with the messages of before.
+    if (!queue.messages_parked) this.#parked.forget();
+    return { queue, history, bindings, may, replicas, missing };
   }
 
   /** @param {Data} data */
-  render({ queue, history, bindings, may, replicas }) {
+  render({ queue, history, bindings, may, replicas, missing }) {
     const reads = may.read.includes(queue.name) && !queue.exclusive;
     const about = [
       `Queue in ${queue.vhost}`,
@@ -54,6 +83,7 @@ export class QueueView extends View {
     ];
     return [
       heading(queue.name, about, queueActions(queue, may)),
+      unpermitted(queue, "queue", may),
       queue.paused &&
         notice(
           "warn",
@@ -64,11 +94,11 @@ export class QueueView extends View {
       h(
         "div",
         "columns narrow",
-        card("Details", details(queue)),
+        card("Details", details(queue, missing)),
         rulesCard(queue),
         replicasCard(queue, replicas),
       ),
-      reads && this.#ready.card("Messages", messageActions(queue, may)),
+      reads ? this.#ready.card("Messages", messageActions(queue, may)) : unread(queue),
       reads &&
         !!queue.messages_parked &&
         this.#parked.card("Parked messages", parkedActions(queue, may)),
@@ -79,7 +109,15 @@ export class QueueView extends View {
 }
 
 /** @param {Queue} queue */
-function details(queue) {
+function unread({ exclusive }) {
+  const why = exclusive
+    ? "Only the connection that has declared an exclusive queue may read or change it."
+    : "Looking, moving and purging take the permission to read this queue.";
+  return card("Messages", empty(why));
+}
+
+/** @param {Queue} queue @param {string[]} missing */
+function details(queue, missing) {
   const ifAny = (/** @type {number | undefined} */ count) => !!count && number(count);
   const rated = (/** @type {string} */ name) => {
     const perSecond = rate(queue.message_stats, name);
@@ -96,7 +134,7 @@ function details(queue) {
     Delayed: ifAny(queue.messages_delayed),
     Parked: ifAny(queue.messages_parked),
     "Dead-lettering": ifAny(queue.messages_dead_lettering),
-    "Dead letters": deadLetters(queue),
+    "Dead letters": deadLetters(queue, missing),
     // A rule shows only the value that won, while a declaration has to repeat them all.
     Arguments: Object.keys(queue.arguments).length > 0 && pairs(queue.arguments),
   });

@@ -8,22 +8,29 @@ import { scope, vhosts } from "../lib/session.js";
 import { TYPING_MS, View } from "../lib/view.js";
 import { destination } from "../parts/bindings.js";
 import { field, input, readPairs, select } from "../parts/fields.js";
+import { missingExchanges } from "../parts/rules.js";
 import { table } from "../parts/table.js";
-import { card, code, empty, heading, notice, pairs } from "../parts/widgets.js";
-import { Graph } from "../topology/graph.js";
+import { badge, card, code, empty, heading, notice, pairs } from "../parts/widgets.js";
+import { Graph, matchesHeaders } from "../topology/graph.js";
 import { picture } from "../topology/picture.js";
 
 const VERDICTS_MAX = 15;
 
-/** @typedef {{vhost: string, topology: Topology, trace: Explanation | undefined}} Data */
+/** @typedef {{vhost: string, topology: Topology, trace: Explanation | undefined, missing: string[]}} Data */
 
 /** @extends {View<Data>} */
 export class TopologyView extends View {
   /** @type {Set<string>} */
   #unfolded = new Set();
 
+  connectedCallback() {
+    // Whoever gets the link has another scope, and maybe another first virtual host.
+    this.record({ vhost: this.query.get("vhost") || (scope.get() ?? vhosts()[0] ?? "") });
+    super.connectedCallback();
+  }
+
   async load() {
-    const vhost = this.query.get("vhost") ?? scope.get() ?? vhosts()[0];
+    const vhost = this.query.get("vhost");
     if (!vhost) throw new Error("You have permissions in no virtual host.");
     const [topology, trace] = await Promise.all([
       get(path`topology/${vhost}`, { name: this.query.get("name") }),
@@ -35,7 +42,7 @@ export class TopologyView extends View {
         steps: [],
       })),
     ]);
-    return { vhost, topology, trace };
+    return { vhost, topology, trace, missing: await missingExchanges(vhost, unlisted(topology)) };
   }
 
   /** @param {string} vhost @returns {Promise<Explanation | undefined>} */
@@ -54,7 +61,9 @@ export class TopologyView extends View {
       heading(
         "Topology",
         `Exchanges, bindings and queues of ${vhost}`,
-        scope.isMixed() && select("Virtual host", "vhost", vhosts(), vhost, { onchange }),
+        vhosts().length > 1 &&
+          vhost !== scope.get() &&
+          select("Virtual host", "vhost", vhosts(), vhost, { onchange }),
       ),
       card(
         "Trace a message",
@@ -102,13 +111,15 @@ export class TopologyView extends View {
   }
 
   /** @param {Data} data */
-  #picture({ vhost, topology, trace }) {
-    const graph = new Graph(topology, trace, this.#unfolded);
+  #picture({ vhost, topology, trace, missing }) {
+    const graph = new Graph(topology, trace, this.#unfolded, missing);
     const toggle = (/** @type {string} */ name) => {
       if (!this.#unfolded.delete(name)) this.#unfolded.add(name);
       this.draw();
     };
     const setting = { vhost, room: this.clientWidth - 4, isTraced: !!trace?.steps.length, toggle };
+    const drawn = graph.boxes.size > 0 && picture([...graph.boxes.values()], setting);
+    const isCut = drawn && Number(drawn.getAttribute("width")) > this.clientWidth;
     const quiet = topology.exchange_count - topology.exchanges.length;
     const label = "Find names and keys";
     return h(
@@ -129,10 +140,9 @@ export class TopologyView extends View {
           `${number(graph.bindings)} of ${counted(topology.binding_count, "binding")} shown`,
           quiet > 0 && `; ${counted(quiet, "quieter exchange")} left out`,
         ),
+        isCut && badge("Scroll sideways for the rest →", "accent"),
       ),
-      graph.boxes.size
-        ? h("div", "scrolls", picture([...graph.boxes.values()], setting))
-        : empty("Nothing to draw."),
+      drawn ? h("div", "scrolls", drawn) : empty("Nothing to draw."),
       h(
         "footer",
         "muted",
@@ -140,6 +150,12 @@ export class TopologyView extends View {
       ),
     );
   }
+}
+
+/** @param {Topology} topology Its alternate exchanges that are either left out or not there. */
+function unlisted({ exchanges }) {
+  const listed = new Set(exchanges.map(({ name }) => name));
+  return exchanges.flatMap(({ alternate }) => alternate ?? []).filter((name) => !listed.has(name));
 }
 
 /**
@@ -172,7 +188,9 @@ function outcome({ failure, error, unroutable, queues }) {
 /** @param {string} vhost @param {Explanation} trace @param {string} part */
 function verdicts(vhost, { steps }, part) {
   const fits = (/** @type {string} */ text) => text.toLowerCase().includes(part.toLowerCase());
-  const all = steps.flatMap(({ exchange, bindings }) => bindings.map((b) => ({ exchange, ...b })));
+  const all = steps.flatMap(({ exchange, type, bindings }) =>
+    bindings.map((b) => ({ exchange, type, ...b })),
+  );
   const rows = all
     .filter((b) => b.matched || [b.exchange, b.destination, b.routing_key].some(fits))
     .sort((a, b) => Number(b.matched) - Number(a.matched))
@@ -183,7 +201,7 @@ function verdicts(vhost, { steps }, part) {
       { title: "To", cell: (b) => destination(vhost, b) },
       {
         title: "Binding",
-        cell: (b) => (Object.keys(b.arguments).length ? pairs(b.arguments) : code(b.routing_key)),
+        cell: (b) => (matchesHeaders(b.type, b) ? pairs(b.arguments) : code(b.routing_key)),
       },
       {
         title: "Matches",

@@ -15,7 +15,7 @@ const TAGS = {
   management: "uses this page in its virtual hosts",
   policymaker: "also makes policies there",
   monitoring: "also sees nodes and all clients",
-  administrator: "sees and changes everything",
+  administrator: "sees everything, and manages users and the cluster",
 };
 
 /** @typedef {[Page<User>, Pick<User, "name">[]]} Data The users, and those without permissions. */
