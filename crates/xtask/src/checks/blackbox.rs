@@ -6,8 +6,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+use std::{env, fs, thread};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
 
 use super::beside::{Beside, in_own_network};
 use super::python;
@@ -19,6 +20,8 @@ use crate::run;
 const UNPACKED: [&str; 2] = ["rabbitmq-server", "prometheus"];
 /// The releases that `tests/blackbox/admin/test_moving.py` moves from.
 const RABBITMQ: [&str; 2] = ["3.10.8", "4.2.5"];
+/// Names the folder with the system that `tests/blackbox/admin/test_package.py` installs on.
+const DEBIAN: &str = "WARREN_DEBIAN";
 
 /// Runs the tests that these arguments name, or all: in the order that they stand in, or in two processes as far as they bear it.
 pub fn run(repository: &Repository, arguments: &[String]) -> Result<()> {
@@ -27,15 +30,19 @@ pub fn run(repository: &Repository, arguments: &[String]) -> Result<()> {
     let lapin = lapin(repository)?;
     let python = python::environment(repository)?;
     let unpacked = repository.target().join("packages");
-    packages::unpack(&UNPACKED, &unpacked)?;
-    for version in RABBITMQ {
-        packages::from_conda_forge("rabbitmq-server", version, &unpacked)?;
-    }
+    let mut debian = None;
+    thread::scope(|scope| {
+        scope.spawn(|| debian = debian_to_install_on(repository, &unpacked));
+        unpack(&unpacked)
+    })?;
     let pytest = || {
         let mut pytest = pytest(repository, &python, "tests/blackbox");
         pytest
             .env("WARREN_PACKAGES", &unpacked)
             .env("WARREN_CLIENT_LAPIN", lapin);
+        if let Some(debian) = &debian {
+            pytest.env(DEBIAN, debian);
+        }
         pytest
     };
     if arguments.is_empty() {
@@ -102,8 +109,80 @@ fn all(repository: &Repository, pytest: impl Fn() -> Command) -> Result<()> {
     results.into_iter().collect()
 }
 
+fn unpack(into: &Path) -> Result<()> {
+    packages::unpack(&UNPACKED, into)?;
+    for version in RABBITMQ {
+        packages::from_conda_forge("rabbitmq-server", version, into)?;
+    }
+    Ok(())
+}
+
+/// The system that the packages are tested on, unless that has to be this machine's.
+fn debian_to_install_on(repository: &Repository, within: &Path) -> Option<PathBuf> {
+    if let Some(chosen) = env::var_os(DEBIAN) {
+        return Some(PathBuf::from(chosen));
+    }
+    match clean_debian(repository, within) {
+        Ok(folder) => Some(folder),
+        Err(error) => {
+            println!("missing: a clean Debian to test the packages on: {error:#}");
+            println!("their tests take a copy of this machine, or are skipped if they cannot");
+            None
+        }
+    }
+}
+
+/// A minimal Debian in a folder, made once. It is of this machine's release, since the packages
+/// depend on the libraries that they were built with.
+fn clean_debian(repository: &Repository, within: &Path) -> Result<PathBuf> {
+    let release = fs::read_to_string("/etc/os-release").context("cannot read /etc/os-release")?;
+    let codename = release
+        .lines()
+        .find_map(|line| line.strip_prefix("VERSION_CODENAME="))
+        .context("this machine's release has no code name")?;
+    let folder = within.join(format!("debian-{codename}"));
+    if folder.is_dir() {
+        return Ok(folder);
+    }
+    ensure!(may_mount(), "making one takes root's right to mount");
+    let mirror = mirror(codename).with_context(|| format!("apt knows no Debian {codename}"))?;
+    let partial = within.join(format!("debian-{codename}.partial"));
+    if partial.is_dir() {
+        fs::remove_dir_all(&partial)?;
+    }
+    fs::create_dir_all(&partial)?;
+    // With mounts of its own, so that one that is interrupted leaves none in the target folder.
+    let mut debootstrap = repository.command("unshare");
+    debootstrap.args(["--mount", "debootstrap", "--variant=minbase"]);
+    // The tests fetch nothing, and this is all that the package wants beyond the base.
+    debootstrap.args(["--include=procps", codename]);
+    debootstrap.arg(&partial).arg(mirror);
+    Beside::start(repository, "debootstrap", &mut debootstrap)?.wait()?;
+    // Only what is whole gets its name.
+    fs::rename(&partial, &folder)?;
+    Ok(folder)
+}
+
+/// Where this machine's apt gets a release of Debian from.
+fn mirror(codename: &str) -> Option<String> {
+    let codename = format!("Codename: {codename}");
+    let arguments = [
+        "indextargets",
+        "--format",
+        "$(REPO_URI)",
+        "Label: Debian",
+        codename.as_str(),
+    ];
+    let mirrors = run::quietly("apt-get", &arguments)?;
+    mirrors.lines().next().map(str::to_owned)
+}
+
+fn may_mount() -> bool {
+    run::quietly("unshare", &["--mount", "true"]).is_some()
+}
+
 fn needs() -> Vec<Need> {
-    vec![
+    let mut needs = vec![
         crate::dist::need(),
         Need::program("ip", "iproute2", "ip, for networks of the tests' own"),
         Need::package("procps", "kill, which Warren's package depends on"),
@@ -121,5 +200,11 @@ fn needs() -> Vec<Need> {
         Need::package("fonts-inter", "a font for the page's screenshots"),
         Need::package("amqp-tools", "the C client"),
         Need::program("dpkg-deb", "dpkg", "dpkg, to unpack packages"),
-    ]
+        // It does not become the machine's init: that takes the package systemd-sysv.
+        Need::program("systemd-analyze", "systemd", "systemd's check of units"),
+    ];
+    if may_mount() {
+        needs.push(Need::package("debootstrap", "the maker of a clean Debian"));
+    }
+    needs
 }
