@@ -1,11 +1,11 @@
 """The packages: built, installed with apt, run, upgraded and removed.
 
-All of it happens on a throwaway copy of this machine: an overlay in the test's folder, with mounts and a loopback network of
-its own. systemd does not run there. The tests run the unit's command line as the unit's user, and a stand-in notes what the
-package's scripts ask of systemd.
+All of it happens on a throwaway copy of a system: an overlay in the test's folder, with mounts and a loopback network of its
+own. `WARREN_DEBIAN` names the system's folder, which `cargo xtask test` fills with a minimal Debian; without it this machine is
+copied.
 
-`WARREN_DEBIAN` names a folder to copy instead. This makes a clean one, in 80 seconds:
-`debootstrap --variant=minbase --include=procps bookworm FOLDER`.
+systemd does not run there. The tests run the unit's command line as the unit's user, and a stand-in notes what the package's
+scripts ask of systemd. The steps for the archive and for a cluster's node are read from `cluster-config/install.md`.
 """
 
 import io
@@ -21,7 +21,8 @@ import pytest
 # The first test waits for both versions to be compressed, beside other tests' load.
 pytestmark = pytest.mark.timeout(480)
 
-RELEASE = Path(__file__).resolve().parents[3] / "target/release"
+REPOSITORY = Path(__file__).resolve().parents[3]
+RELEASE = REPOSITORY / "target/release"
 XTASK, WARREN = os.environ.get("WARREN_XTASK", RELEASE / "xtask"), Path(os.environ.get("WARREN_BIN", RELEASE / "warren"))
 DEBIAN = Path(os.environ.get("WARREN_DEBIAN", "/")).resolve()
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive"}
@@ -40,7 +41,17 @@ STAND_IN = """
 rm -rf /var/lib/man-db/auto-update /usr/sbin/policy-rc.d /usr/bin/systemctl /etc/warren /var/lib/warren
 mkdir -p /run/systemd/system
 printf '#!/bin/sh\\necho "$@" >> /run/asked\\n' > /usr/bin/systemctl; chmod +x /usr/bin/systemctl
+dpkg --purge warren; if id warren; then userdel warren; fi
 """
+# A minimal Debian has no sudo, and the tests are root already.
+SUDO = 'sudo() { if [ "$1" = -u ]; then user=$2; shift 2; runuser -u "$user" -- "$@"; else "$@"; fi; }'
+
+
+def manual(words):
+    """The commands of the manual's one block that has these words."""
+    blocks = re.findall(r"^```sh\n(.*?)^```", (REPOSITORY / "cluster-config/install.md").read_text(), re.M | re.S)
+    [block] = [block for block in blocks if words in block]
+    return block
 
 
 @pytest.fixture(scope="module")
@@ -69,11 +80,21 @@ class Machine:
         self.run(f": > /run/asked; {APT} {words}")
         return re.findall(r"(\S+) warren.service", self.run("cat /run/asked"))
 
+    def follow(self, commands, folder):
+        """Types commands of the manual in a folder, and does systemd's part."""
+        for line in commands.splitlines():
+            if line == "sudo systemctl enable --now warren":
+                self.start()
+            else:
+                self.run(f"{SUDO}; cd {folder}; {line}")
+
     def start(self, command=None):
         """Starts a node as the unit says."""
         unit = dict(re.findall(r"^(\w+)=(.*)$", self.run("cat /usr/lib/systemd/system/warren.service"), re.M))
+        for folder, kind in (("/var/lib", "StateDirectory"), ("/var/log", "LogsDirectory")):
+            self.run(f"install -d -o {unit['User']} -g {unit['Group']} -m {unit[kind + 'Mode']} {folder}/{unit[kind]}")
         user = f"setpriv --reuid {unit['User']} --regid {unit['Group']} --clear-groups"
-        script = f"cd {unit['WorkingDirectory']}; exec {user} {command or unit['ExecStart']}"
+        script = f"umask {unit['UMask']}; cd {unit['WorkingDirectory']}; exec {user} {command or unit['ExecStart']}"
         self.nodes.append(subprocess.Popen([*self.shell, script], env=ENVIRONMENT, stdin=subprocess.DEVNULL))
 
     def stop(self):
@@ -89,8 +110,8 @@ class Machine:
 
 
 @pytest.fixture
-def machine(tmp_path, dist):
-    """A copy of this machine with version 1 installed."""
+def bare(tmp_path, dist):
+    """A copy of the system, without Warren."""
     unshare = ["unshare", "--mount", "--net"]
     if subprocess.run([*unshare, "true"], capture_output=True).returncode:
         pytest.skip("a copy of the machine takes root's right to mount")
@@ -99,13 +120,20 @@ def machine(tmp_path, dist):
         assert holder.stdout.readline() == b"ready\n"
         machine = Machine(holder)
         try:
-            machine.run(STAND_IN + "dpkg --purge warren")
-            assert machine.apt("install /run/dist/warren_1_*.deb") == [], "nothing starts before it is configured"
+            machine.run(STAND_IN)
             yield machine
         finally:
             for node in machine.nodes:
                 node.kill()
                 node.wait()
+
+
+@pytest.fixture
+def machine(bare):
+    """A copy of the system with version 1 installed."""
+    assert bare.apt("install /run/dist/warren_1_*.deb") == [], "nothing starts before it is configured"
+    assert bare.run("stat -c '%U %a' /var/lib/warren") == "warren 700"
+    return bare
 
 
 def test_both_packages_hold_the_same(dist):
@@ -141,11 +169,28 @@ def test_data_and_configuration_outlive_upgrade_and_removal(machine):
     assert machine.run("test ! -e /etc/warren; ls /var/lib/warren")
 
 
+def test_the_archive_is_unpacked_and_started_as_the_manual_says(bare):
+    bare.run("cd /run; mkdir 1 2; mv dist/warren_1_*.tar.gz 1; mv dist/warren_2_*.tar.gz 2")
+    steps = manual("tar -xzf")
+    bare.follow(steps, "/run/1")
+    bare.run("warrenctl cluster await-ready")
+    bare.publish()
+    assert bare.payloads() == ["kept"]
+    bare.stop()
+    assert bare.run("find /var/lib/warren -printf '%u\\n' | sort -u") == "warren"
+    bare.run("echo '# mine' >> /etc/warren/warren.toml; rm /usr/bin/warren")
+    bare.follow(steps.splitlines()[0] + " --exclude ./etc", "/run/2")
+    assert bare.run("test -x /usr/bin/warren; tail -1 /etc/warren/warren.toml") == "# mine"
+
+
 def test_three_nodes_form_a_cluster(machine):
-    machine.run("cd /run; warrenctl cluster new --nodes a=127.0.0.1,b=127.0.0.2,c=127.0.0.3")
-    for name in "abc":
+    """The first is set up as the manual says. The others share its machine, so they need folders of their own."""
+    machine.follow(manual("cluster new").replace("=10.0.0.", "=127.0.0."), "/run")
+    for name in "bc":
         machine.run(f"cp -r /run/warren-cluster/{name} /etc/warren/; chown -R warren /etc/warren/{name}/certificates")
         machine.start(f"warren --config /etc/warren/{name}/warren.toml --data-dir {name}")
-    machine.run("warrenctl cluster await-ready --nodes 3")
+    machine.follow(manual("cp -r a/."), "/run/warren-cluster")
+    nodes = json.loads(machine.run("warrenctl cluster status --output json"))["members"]
+    assert sorted(node["name"] for node in nodes if node["up"]) == ["a", "b", "c"]
     machine.publish()
     assert machine.payloads("127.0.0.3") == ["kept"]
