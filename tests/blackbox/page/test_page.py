@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import json
 import re
+import shutil
 import statistics
+from pathlib import Path
 
 import pika
 import pytest
@@ -26,6 +28,8 @@ VIEWS = {
     "limits": (["limits"], "No limits"), "vhosts": (["vhosts"], "1 virtual host"), "users": (["users"], "administrator"),
     "permissions": (["permissions"], ".*"), "definitions": (["definitions"], "dry run"), "log": (["log"], "INFO"),
 }
+#: The shop's messages a second. Of the five of a round, three reach three queues with consumers, and two reach two.
+RATES = {"publish": shop.A_SECOND, "deliver": shop.A_SECOND * (3 * 3 + 2 * 2) / 5}
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -34,9 +38,24 @@ def traffic(cluster):
         yield
 
 
-def status(api, *path, method="GET"):
+@pytest.fixture
+def log_in_as(cluster, api, tab):
+    """Gives the tab to a user with one tag and all permissions in the shop; the API as that user."""
+
+    def log_in(tag):
+        api.put("users", "tagged", body={"password": "p", "tags": tag})
+        api.put("permissions", "/", "tagged", body={"configure": ".*", "write": ".*", "read": ".*"})
+        tab.press("Log out")
+        tab.log_in("tagged", "p")
+        return cluster.api(1, "tagged", "p")
+
+    yield log_in
+    api.delete("users", "tagged")
+
+
+def status(api, *path, method="GET", body=None):
     try:
-        return api.request(method, *path)[0]
+        return api.request(method, *path, body=body)[0]
     except ApiError as error:
         return error.status
 
@@ -87,6 +106,33 @@ def test_buttons_follow_permissions(cluster, api, new_tab):
     reader.authorization = "Bearer " + tab.page.evaluate("localStorage['warren.token']")
     assert [status(reader, "queues", "/", name, "contents", method="DELETE") for name in ("refunds", "billing")] == [204, 401]
     api.delete("users", "reader")
+
+
+def test_a_policymaker_makes_policies_but_no_operator_policies(api, tab, log_in_as):
+    policymaker = log_in_as("policymaker")
+    tab.go("policies")
+    expect(tab.main.get_by_role("button", name="Add")).to_have_text(["Add policy"])
+    tab.press("Add policy")
+    tab.submit(Name="mine", Pattern="^nothing$", Definition="max-length = 1")
+    policy = api.get("policies", "/", "mine")
+    assert status(policymaker, "operator-policies", "/", "mine", method="PUT", body=policy) == 401
+    tab.destroy("Delete", "mine", tab.rows("mine"))
+
+
+def test_a_monitor_sees_the_ring_and_all_connections_but_closes_only_its_own(cluster, tab, log_in_as):
+    monitor = log_in_as("monitoring")
+    sections = set(tab.page.locator("nav a").all_inner_texts())
+    assert sections & {"Ring", "Users", "Permissions", "Definitions", "Log"} == {"Ring"}
+    tab.go("ring")
+    expect(tab.main).to_contain_text("node3")
+    with pika.BlockingConnection(pika.ConnectionParameters(*cluster.amqp(1), credentials=pika.PlainCredentials("tagged", "p"))):
+        for row, user, buttons in (("tagged", "tagged", 1), (MARKUP, "guest", 0)):
+            tab.go("connections")
+            tab.rows(row).get_by_role("link").click()
+            expect(tab.main).to_contain_text(f"Connection of {user}")
+            expect(tab.main.get_by_role("button", name="Close")).to_have_count(buttons)
+    assert status(monitor, "connections", tab.main.locator("h1").inner_text(), method="DELETE") == 401
+    assert status(monitor, "users") == 401
 
 
 def test_a_queue_and_an_exchange_from_declaration_to_deletion(api, vhost, tab):
@@ -291,6 +337,27 @@ def test_a_thousand_bindings_and_a_cycle_stay_readable(api, vhost, tab):
     expect(tab.main.locator(".edge text")).to_have_text(['speed="express"'])
 
 
+def test_of_many_exchanges_the_quieter_are_left_out_and_counted(api, vhost, tab):
+    names = [f"x{n:02}" for n in range(43)]
+    api.post("definitions", vhost, body=shop.definitions(dict.fromkeys(names, "fanout"), [(name, "q", "", {}) for name in names]))
+    tab.fill(tab.page.locator("aside"), Scope=vhost)
+    tab.go("topology")
+    drawn, told = tab.main.locator(".box.exchange title"), tab.main.get_by_text("bindings shown")
+    expect(told).to_have_text("40 of 43 bindings shown; 3 quieter exchanges left out")
+    expect(drawn).to_have_count(40)
+    quiet, busy, _ = set(names) - set(drawn.all_text_contents())
+
+    def is_drawn_with_traffic():
+        api.post("exchanges", vhost, busy, "publish", body={"routing_key": "", "properties": {}, "payload": "p", "payload_encoding": "string"})
+        tab.refresh()
+        return busy in drawn.all_text_contents()
+
+    eventually(is_drawn_with_traffic, 30)
+    tab.fill(tab.main, Find_names_and_keys=quiet)
+    expect(drawn).to_have_text([quiet])
+    expect(told).to_have_text("1 of 43 bindings shown")
+
+
 @pytest.mark.parametrize("noun, route, outlook", [("policy", "policies", "billing: “bounded” wins"), ("operator policy", "operator-policies", "billing")])
 def test_a_policy_shows_its_matches_before_it_is_saved(api, tab, noun, route, outlook):
     tab.go("policies")
@@ -382,24 +449,86 @@ def test_definitions_go_out_and_come_in_after_a_dry_run(api, vhost, tab):
     assert len(api.get("queues", vhost)) == 8
 
 
-def test_the_log_is_live(cluster, tab):
+def test_the_log_is_live_unless_it_is_paused(cluster, api, tab):
+    def refuse(user):
+        with contextlib.suppress(ApiError):
+            cluster.api(1, user, "p").get("whoami")
+        return f"there is no user '{user}'"
+
+    log = tab.main.locator(".log")
     tab.go("log")
     tab.fill(tab.main, Find_lines="<b>nobody")
     expect(tab.main).to_contain_text("No lines")
     tab.press("Pause")
+    expect(tab.main.get_by_role("button")).to_have_text("Follow")
+    # What was asked before the pause may still bring lines.
+    [request for request in tab.page.requests() if "/api/log" in request.url][-1].response()
+    held = refuse("<b>nobody")
+    eventually(lambda: any(held in line["text"] for line in api.get("log")["lines"]), 30, "the node has the line")
+    # Another search loads the view anew, so the lines that come up are of a time when the node had that one.
+    tab.fill(tab.main, Find_lines="")
+    expect(log).to_be_visible()
+    assert held not in log.text_content()
     tab.press("Follow")
-    with contextlib.suppress(ApiError):
-        cluster.api(1, "<b>nobody", "p").get("whoami")
-    expect(tab.main.locator(".log")).to_contain_text("there is no user '<b>nobody'")
+    expect(log).to_contain_text(held)
+    expect(log).to_contain_text(refuse("<i>nobody"))
+
+
+def facts(card):
+    return dict(card.locator("dt").evaluate_all("all => all.map(term => [term.textContent, term.nextSibling.textContent])"))
+
+
+def size(words):
+    """The bytes that a text begins with."""
+    number, unit = words.replace(",", "").split()[:2]
+    return float(number) * 1024 ** ["B", "KiB", "MiB", "GiB", "TiB"].index(unit)
+
+
+def test_the_overview_has_the_load_memory_disk_and_links_of_each_node(cluster, api, tab):
+    def is_true(node):
+        tab.refresh()
+        shown = facts(tab.card(node.name))
+        assert re.fullmatch(r"[\d.]+% of \d+ cores?", shown.get("Load", "")), shown
+        assert re.findall(r"(node\d) · [\d.,]+ ms", shown["Links"]) == [other.name for other in cluster.nodes if other is not node]
+        [resident_kib] = re.findall(r"VmRSS:\s*(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())
+        assert size(shown["Memory"]) == pytest.approx(1024 * int(resident_kib), rel=0.1)
+        assert size(shown["Disk"]) == pytest.approx(shutil.disk_usage(node.folder).free, rel=0.1)
+        return True
+
+    for node in cluster.nodes:
+        eventually(lambda: is_true(node), 30, f"the figures of {node.name} are the system's")
+
+    # Nodes of one machine have much the same figures, which would hide one on the wrong card.
+    nodes, history = api.get("nodes"), api.get("history")
+    assert all(0 < history["loads"][node["name"]]["processors_used"] <= node["processors"] for node in nodes)
+    nodes[1].update(processors=8, mem_used=900 * 2**20, mem_limit=2**30, disk_free=2.5 * 2**40)
+    history["loads"]["node2"] = {"processors_used": 2, "round_trips_ms": {"node1": 0.5, "node3": 120}}
+    tab.pretend("nodes", nodes)
+    tab.pretend("history*", history)
+    tab.refresh()
+    card = tab.card("node2")
+    expect(card.locator(".gauge")).to_have_text(["25% of 8 cores", "900 MiB of 1 GiB"])
+    assert facts(card)["Disk"] == "2.5 TiB free"
+    expect(card.locator("dt:text-is('Links') + dd .badge")).to_have_text(["node1 · 0.5 ms", "node3 · 120 ms"])
+    assert card.locator("progress").evaluate_all("all => all.map(bar => [bar.position, bar.className])") == [[2 / 8, ""], [900 / 1024, "warn"]]
 
 
 def test_history_is_there_at_the_first_look_and_true(cluster, new_tab):
     def is_true():
-        rates = [sample["publish"] for sample in cluster.api(3).get("history")["samples"]]
-        return len(rates) >= 4 and statistics.median(rates) == pytest.approx(shop.A_SECOND, rel=0.1)
+        samples = cluster.api(3).get("history")["samples"]
+        assert len(samples) >= 4
+        assert {kind: statistics.median(sample[kind] for sample in samples) for kind in RATES} == pytest.approx(RATES, rel=0.1)
+        return True
 
-    eventually(is_true, 60, "a node that nobody looked at has recorded the rate at another")
+    def is_shown():
+        tab.refresh()
+        figures = tab.card("Messages a second").locator(".figures")
+        assert {kind: float(figures.locator(f".{kind} strong").inner_text()) for kind in RATES} == pytest.approx(RATES, rel=0.1)
+        return True
+
+    eventually(is_true, 60, "a node that nobody looked at has recorded the rates at another")
     tab = new_tab(3).log_in()
+    eventually(is_shown, 30, "the page has the rates of now")
     expect(tab.card("node2")).to_contain_text(f"amqp {cluster.amqp(2)[1]}")
     chart = tab.card("Messages a second").get_by_role("group")
     assert sum(line.get_attribute("d").count(" ") for line in chart.locator(".publish .line").all()) >= 4
