@@ -1,5 +1,6 @@
 """Copies of nodes' data are put back, as `cluster-config/backup.md` describes it: of all nodes, and, against its advice, of one."""
 
+import json
 import shutil
 import signal
 
@@ -8,7 +9,7 @@ import pytest
 from amqp import Connection
 from own import own_cluster
 from replicated import bodies, fill
-from targets import eventually
+from targets import ApiError, eventually
 
 QUEUE = "q1"
 BEFORE, AFTER = 200, 300  # the last message before the copy, and the last of all
@@ -71,6 +72,28 @@ def test_a_node_on_an_older_copy_is_given_everything_anew(tmp_path, number, how)
         eventually(lambda: not cluster.api(other).get("ring")["moves"], 60, "nothing moves")
         cluster.kill(other)
         assert taken(cluster, number) == bodies(1, AFTER)
+
+
+def test_health_says_that_the_data_is_older_while_the_others_may_need_it(tmp_path):
+    """With all others up the node leaves this state too soon to be asked. While one of them is away it stays there."""
+    with own_cluster(tmp_path / "cluster") as cluster:
+        cluster.stop(1)
+        copy(cluster, 1)
+        cluster.start(1)
+        publish(cluster, 1, 1, BEFORE)
+        cluster.kill(3, 1)
+        put_back(cluster, 1)
+        cluster.start_process(1)
+
+        def says_why():
+            with pytest.raises(ApiError) as refusal:
+                cluster.api(1).get("health")
+            status, reason = refusal.value.status, json.loads(refusal.value.body)["reason"]
+            assert status == 503 and reason.startswith("this node's data is older than it was"), (status, reason)
+            return True
+
+        eventually(says_why, 60, "the node says why it does not serve")
+        assert not (data(cluster, 1) / "damaged").exists(), "the copy may be the best that is left"
 
 
 def test_of_two_nodes_one_on_an_older_copy_gets_what_it_lacks(tmp_path):
