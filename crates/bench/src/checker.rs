@@ -19,13 +19,13 @@ pub struct Received {
     plan: Arc<Plan>,
     size: u64,
     /// By queue, then stream; allocated when the first message comes.
-    lanes: Vec<Lane>,
+    arrivals: Vec<StreamInQueue>,
     counts: Counts,
 }
 
 /// One stream in one queue.
 #[derive(Clone, Debug, Default)]
-struct Lane {
+struct StreamInQueue {
     seen: Bitmap,
     next: u64,
 }
@@ -72,11 +72,12 @@ pub struct Verdict {
 impl Received {
     /// Nothing yet. `size` is the bodies' size.
     pub fn new(plan: Arc<Plan>, size: u32) -> Self {
-        let lanes = vec![Lane::default(); plan.queues.len() * usize::from(plan.streams)];
+        let arrivals =
+            vec![StreamInQueue::default(); plan.queues.len() * usize::from(plan.streams)];
         Self {
             plan,
             size: u64::from(size),
-            lanes,
+            arrivals,
             counts: Counts::default(),
         }
     }
@@ -93,12 +94,12 @@ impl Received {
             return;
         };
         self.counts.redelivered += u64::from(redelivered);
-        let lane = &mut self.lanes
+        let arrived = &mut self.arrivals
             [queue as usize * usize::from(self.plan.streams) + usize::from(stamp.stream)];
-        if !lane.seen.insert(place) {
+        if !arrived.seen.insert(place) {
             self.counts.duplicated += 1;
-        } else if place >= lane.next {
-            lane.next = place + 1;
+        } else if place >= arrived.next {
+            arrived.next = place + 1;
         } else if !redelivered {
             self.counts.reordered += 1;
         }
@@ -114,7 +115,7 @@ impl Received {
 
     /// Adds what another consumer received; what both did is duplicated.
     pub fn merge(&mut self, other: &Self) {
-        for (mine, theirs) in self.lanes.iter_mut().zip(&other.lanes) {
+        for (mine, theirs) in self.arrivals.iter_mut().zip(&other.arrivals) {
             self.counts.duplicated += mine.seen.absorb(&theirs.seen);
         }
         self.counts.duplicated += other.counts.duplicated;
@@ -136,11 +137,11 @@ impl Received {
         for (stream, sent) in streams.iter().enumerate() {
             verdict.expected += sent.count * self.plan.copies();
             verdict.received += self
-                .lanes
+                .arrivals
                 .iter()
                 .skip(stream)
                 .step_by(streams.len())
-                .map(|lane| lane.seen.count())
+                .map(|arrived| arrived.seen.count())
                 .sum::<u64>();
         }
         // Messages of a write that failed half-way may come without having been counted as sent, so equal counts alone prove nothing.
@@ -166,10 +167,10 @@ impl Received {
             self.plan.expected(seq)
         };
         let came = |queue: u32| {
-            let lane = &self.lanes[queue as usize * streams + stream];
+            let arrived = &self.arrivals[queue as usize * streams + stream];
             self.plan
                 .place(queue, seq)
-                .is_some_and(|place| lane.seen.contains(place))
+                .is_some_and(|place| arrived.seen.contains(place))
         };
         queues.map(|queue| u64::from(!came(queue))).sum()
     }
@@ -177,9 +178,9 @@ impl Received {
     /// Where the broker chooses the queue, a message must be in one of them: puts all into the first, and counts what is in several.
     fn pool_queues(&mut self) {
         let streams = usize::from(self.plan.streams);
-        for index in streams..self.lanes.len() {
-            let lane = std::mem::take(&mut self.lanes[index]);
-            self.counts.duplicated += self.lanes[index % streams].seen.absorb(&lane.seen);
+        for index in streams..self.arrivals.len() {
+            let arrived = std::mem::take(&mut self.arrivals[index]);
+            self.counts.duplicated += self.arrivals[index % streams].seen.absorb(&arrived.seen);
         }
     }
 }

@@ -31,7 +31,7 @@ pub struct Status {
     /// The cluster's level, which all nodes know.
     pub level: Level,
     /// Whether this node may route.
-    pub lease_held: bool,
+    pub has_lease: bool,
     /// The members, by id.
     pub members: Vec<MemberStatus>,
 }
@@ -106,7 +106,7 @@ impl Core {
             committed_index: now.cluster_committed.map(|id| id.index),
             purged_index: now.purged.map(|id| id.index),
             level: table.level(),
-            lease_held: self.lease.is_valid(),
+            has_lease: self.lease.is_valid(),
             members: members.collect(),
         }
     }

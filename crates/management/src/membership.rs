@@ -27,54 +27,60 @@ pub(crate) const LOOK_AFTER: Duration = Duration::from_millis(50);
 /// Within this a forgotten node has lost its vote, or the answer is that it has it still. Shorter than a request may take.
 const REMOVAL_DEADLINE: Duration = Duration::from_secs(12);
 
-/// A node's holdings that are to move, have moved, and cannot move.
-pub(crate) struct Holdings {
+/// A node's share of the cluster: to move, moved, or immovable.
+pub(crate) struct NodeShare {
     /// Shards that are to have a replica on it.
     placed: usize,
     /// Shards that it leads.
     led: usize,
     /// Shards of which it has a replica now, by its own word; none if it did not say.
-    held: Option<u64>,
+    replicas: Option<u64>,
     exclusive_queues: usize,
     memory_queues: usize,
 }
 
-impl Holdings {
-    fn of(node: &Node, table: &Table, id: NodeId, held: Option<u64>) -> Self {
+impl NodeShare {
+    fn of(node: &Node, table: &Table, id: NodeId, replicas: Option<u64>) -> Self {
         let ownership = node.ownership(table);
         let led = ownership.of_shards().filter(|leader| *leader == Some(id));
         let (exclusive_queues, memory_queues) = table.queues_in_memory(id);
         Self {
             placed: table.placed_on(id).count(),
             led: led.count(),
-            held,
+            replicas,
             exclusive_queues,
             memory_queues,
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.placed == 0 && self.led == 0 && self.held == Some(0)
+        self.placed == 0 && self.led == 0 && self.replicas == Some(0)
     }
 
-    /// The holdings as fields of the member's entry.
+    /// The share as fields of the member's entry.
     fn described(&self, draining: bool) -> Value {
         json!({
             "draining": draining,
             "drained": draining && self.is_empty(),
             "shards_placed": self.placed,
             "shards_led": self.led,
-            "shards_held": self.held,
+            "shards_held": self.replicas,
             "queues_in_memory": self.memory_queues,
             "exclusive_queues": self.exclusive_queues,
         })
     }
 }
 
-/// Adds to a member's entry what of it is to move; `held` are the shards that it says it has replicas of.
-pub(crate) fn add(entry: &mut Value, node: &Node, table: &Table, id: NodeId, held: Option<u64>) {
-    let holdings = Holdings::of(node, table, id, held).described(table.is_draining(id));
-    if let (Some(entry), Value::Object(more)) = (entry.as_object_mut(), holdings) {
+/// Adds its share to a member's entry. It has so many `replicas` by its own word.
+pub(crate) fn add(
+    entry: &mut Value,
+    node: &Node,
+    table: &Table,
+    id: NodeId,
+    replicas: Option<u64>,
+) {
+    let share = NodeShare::of(node, table, id, replicas).described(table.is_draining(id));
+    if let (Some(entry), Value::Object(more)) = (entry.as_object_mut(), share) {
         entry.extend(more);
     }
 }
@@ -205,7 +211,7 @@ async fn emptied(node: &Arc<Node>, name: &str, force: bool) -> Result<Json<Value
     answer["copies_at_most"] = json!(copies.at_most);
     answer["kept"] =
         json!("durable queues, with all that is in them: they move to the other nodes");
-    answer["lost_when_it_stops"] = json!(lost(&Holdings::of(node, &table, id, None)));
+    answer["lost_when_it_stops"] = json!(lost(&NodeShare::of(node, &table, id, None)));
     Ok(Json(answer))
 }
 
@@ -229,10 +235,10 @@ async fn set_draining(node: &Node, name: &str, draining: bool) -> Result<Value, 
 }
 
 /// The queues that are lost when the node stops.
-fn lost(holdings: &Holdings) -> String {
+fn lost(share: &NodeShare) -> String {
     format!(
         "{} non-durable and {} exclusive queues, with all that is in them, which live in its memory; new ones are declared on the other nodes, exclusive ones with their connection",
-        holdings.memory_queues, holdings.exclusive_queues
+        share.memory_queues, share.exclusive_queues
     )
 }
 

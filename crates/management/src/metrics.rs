@@ -460,8 +460,12 @@ fn group(out: &mut Exposition, node: &Node) {
     out.gauge("warren_raft_has_leader", "1 while a leader is known", known);
     let voters = status.members.iter().filter(|m| m.voter).count();
     out.gauge("warren_raft_voters", "Voters of the metadata group", voters);
-    let held = u8::from(status.lease_held);
-    out.gauge("warren_lease_held", "1 while this node may route", held);
+    let has_lease = u8::from(status.has_lease);
+    out.gauge(
+        "warren_lease_held",
+        "1 while this node may route",
+        has_lease,
+    );
 }
 
 /// How long commits take.

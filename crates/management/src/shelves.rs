@@ -3,8 +3,8 @@
 //!
 //! Each takes AMQP's permissions: `read` on the queue, `configure` to pause it, and for a message
 //! that goes to another queue what a publish by that queue's name takes. A request works for
-//! [`WORK_MAX`] at most, and says `more` if it has not come to the end: then its answer's `from`, as
-//! the query parameter of the next request, makes that go on there.
+//! [`WORK_MAX`] at most, and says `more` if it has not come to the end: then its answer's `from`,
+//! as the query parameter of the next request, makes that go on there.
 
 use crate::access::Login;
 use crate::amqp::Got;

@@ -199,7 +199,7 @@ pub(crate) async fn cluster(
                 entry["health"]["problem"] = json!(why_not(&node));
             }
         }
-        let replicas = process.and_then(|process| process.shards_held);
+        let replicas = process.and_then(|process| process.replicas);
         membership::add(&mut entry, &node, &table, member.node, replicas);
         entry
     });
@@ -214,7 +214,7 @@ pub(crate) async fn cluster(
         "applied_index": status.applied_index,
         "committed_index": status.committed_index,
         "level": status.level.0,
-        "lease_held": status.lease_held,
+        "lease_held": status.has_lease,
         "authorities": node.config().tls.authorities(),
         "members": members.collect::<Vec<_>>(),
     })))

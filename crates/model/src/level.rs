@@ -6,12 +6,16 @@
 //! never meets what it cannot read; a node that knows less than its cluster's level is not let in
 //! any more.
 //!
-//! | level | brought |
-//! |---|---|
-//! | 1 | what every release knows |
-//! | 2 | [`Command::Import`] and [`Command::RaiseLevel`]; a node asks whether the cluster has gone on without a break before it comes up |
-//! | 3 | two nodes that both know it tell each other which editions of their data there are; the patterns of policies may look around; a policy passes over queues whose type lacks one of its keys; direct replies; queues obey their rules |
-//! | 4 | [`Command::Barrier`]; calls between lanes say their version; records with a long head; entries say why messages left or came back; the times of unused queues and held messages outlive a leader; the patterns of policies are read as PCRE reads them |
+//! The levels have brought:
+//! 1. what every release knows
+//! 2. [`Command::Import`] and [`Command::RaiseLevel`]; a node asks whether the cluster has gone on
+//!    without a break before it comes up
+//! 3. two nodes that both know it tell each other which editions of their data there are; the
+//!    patterns of policies may look around; a policy passes over queues whose type lacks one of its
+//!    keys; direct replies; queues obey their rules
+//! 4. [`Command::Barrier`]; calls between lanes say their version; records with a long head;
+//!    entries say why messages left or came back; the times of unused queues and held messages
+//!    outlive a leader; the patterns of policies are read as PCRE reads them
 //!
 //! A new command or request gets the next level, in the release that brings it. A form that is
 //! there never changes: `golden` tests hold it to its bytes.

@@ -1,6 +1,6 @@
 //! A node's configuration.
 
-use crate::alarms::FreeDisk;
+use crate::sessions::alarms::FreeDisk;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 //! Flow: [`Node::start`] opens the storage's identity, the metadata group and the links;
 //! [`Node::serve`] runs one client connection. A publish goes from its session ([`sessions`]) to
 //! the lane of its queue's owner ([`lanes`]) and from there to the consumer's session. Imports go
-//! one way: [`operators`] → [`shards`] → [`lanes`] → [`sessions`] → [`access`] → [`directory`] →
-//! [`counters`]. [`node`] holds their state and carries messages between them. A room adds no
-//! methods to [`Node`]: it has a type of its own, such as [`Operators`].
+//! one way: [`operators`] → [`shards`] → [`lanes`] → [`sessions`] → [`access`]. [`node`] holds
+//! their state and counters, and carries messages between them by its directory of owners. A room
+//! adds no methods to [`Node`]: it has a type of its own, such as [`Operators`].
 //! Seams: the storage, the UDP network and the byte stream of a client are given by the caller;
 //! time is tokio's, randomness comes from one seed.
 //! Invariants: a node routes only while it holds its lease; a session's traffic to one queue is
@@ -14,10 +14,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod access;
-mod alarms;
 mod config;
-mod counters;
-mod directory;
 mod lanes;
 mod node;
 mod operators;
@@ -32,16 +29,14 @@ pub use access::credentials::check_argon2id;
 pub use access::login_counts::{LoginCount, LoginOver};
 pub use access::tickets::{Ticket, TicketError};
 pub use access::{AccessControl, audit};
-pub use alarms::watermarks::{Amount, NewWatermarks};
-pub use alarms::{Alarms, FreeDisk, Low};
 pub use config::{Config, Files, Settings, ShardLogs};
-pub use counters::Counters;
-pub use counters::intake::Intake;
-pub use counters::latency::Latency;
-pub use counters::meter::{MessageStats, Rated, add_stats};
-pub use counters::queue_rows::QueueStats;
-pub use directory::owners::leader_among;
-pub use directory::ownership::Ownership;
+pub use node::counters::Counters;
+pub use node::counters::intake::Intake;
+pub use node::counters::latency::Latency;
+pub use node::counters::meter::{MessageStats, Rated, add_stats};
+pub use node::counters::queue_rows::QueueStats;
+pub use node::directory::owners::leader_among;
+pub use node::directory::ownership::Ownership;
 pub use node::inquiry::{Detail, Observed};
 pub use node::{CLUSTER_NAME, Node, NodeError};
 pub use operators::Operators;
@@ -51,6 +46,8 @@ pub use operators::process::{LinkStatus, LinkTraffic, NodeInfo};
 pub use operators::shelves;
 pub use operators::table_diff::{Described, Difference, TableDiff, TableDigest};
 pub use operators::vhosts::VhostTotals;
+pub use sessions::alarms::watermarks::{Amount, NewWatermarks};
+pub use sessions::alarms::{Alarms, FreeDisk, Low};
 pub use sessions::publisher::Draft;
 pub use sessions::publisher::single::{PublishError, publish};
 pub use sessions::registry::{

@@ -5,6 +5,8 @@
 //! consumer. A declare: session → [`crate::sessions::client`] → `Metadata::propose` → applied on
 //! every node that may route → reply.
 
+pub(crate) mod counters;
+pub(crate) mod directory;
 mod exclusives;
 mod first_start;
 pub(crate) mod inquiry;
@@ -19,14 +21,14 @@ pub(crate) use first_start::store_incarnation;
 pub(crate) use proposing::COMMAND_DEADLINE;
 
 use crate::access::AccessState;
-use crate::alarms::AlarmState;
-use crate::alarms::watermarks::Watermarks;
 use crate::config::{Config, Settings};
-use crate::counters::Counters;
-use crate::directory::leaders::{Leader, Leaders, Reattaching};
-use crate::directory::owners::CurrentOwners;
 use crate::lanes::LaneMessage;
+use crate::node::counters::Counters;
+use crate::node::directory::leaders::{KnownLeader, Leaders, Reattaching};
+use crate::node::directory::owners::CurrentOwners;
 use crate::operators::history::History;
+use crate::sessions::alarms::AlarmState;
+use crate::sessions::alarms::watermarks::Watermarks;
 use crate::sessions::connection::Inbox;
 use crate::sessions::registry::{Certificate, Origin, Registry};
 use crate::sessions::replies::Recipients;
@@ -74,6 +76,11 @@ pub enum NodeError {
         /// Which record.
         what: &'static str,
     },
+    /// The data is that of a node that ran alone under another name, so no cluster can form.
+    #[error(
+        "the data folder belongs to node \"{0}\", which has run alone: empty it, which deletes its queues, or give this node that name"
+    )]
+    RanAlone(String),
     /// The metadata group cannot be opened.
     #[error(transparent)]
     Metadata(#[from] OpenError),
@@ -343,7 +350,7 @@ impl Node {
     /// Runs something that blocks on the disk where it holds up nobody.
     pub(crate) fn in_background(&self, work: impl FnOnce() + Send + 'static) {
         if self.config.seed.is_some() {
-            // In simulation everything is on one thread. Other things happen meanwhile all the same.
+            // A simulation has one thread. Other things happen meanwhile all the same.
             drop(self.work.spawn(async {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 work();
@@ -358,10 +365,15 @@ impl Node {
         self.linked.read().iter().copied().collect()
     }
 
+    /// This node has begun to lead a shard.
+    pub(crate) fn elected(&self, shard: ShardId) {
+        self.placer.forget_wants(shard);
+    }
+
     /// This node no longer leads a shard.
     pub(crate) fn resigned(&self, shard: ShardId, term: u64) {
         let node = self.id;
-        self.leaders.resigned(shard, Leader { term, node });
+        self.leaders.resigned(shard, KnownLeader { term, node });
         self.placer.wake();
     }
 

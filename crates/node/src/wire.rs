@@ -31,7 +31,7 @@ pub(crate) enum ToNode {
     /// The sending node should lead a shard, and is ready to: it is linked with every node that is up.
     Wants { shard: ShardId },
     /// The sending node has a replica of a shard that is not placed there, and asks the leader whether it is still a member.
-    Holds { shard: ShardId, last_log: LastLog },
+    HasReplica { shard: ShardId, last_log: LastLog },
     /// The leader's answer to that: it is not, and its replica may go, if its log has not grown since.
     Released { shard: ShardId, last_log: LastLog },
     /// How many connections and channels the sending node has, of those whose number is limited.
@@ -284,6 +284,41 @@ mod tests {
                 bulk: frame.bulk.clone(),
             });
         }
+    }
+
+    #[test]
+    fn messages_between_nodes_keep_their_bytes() {
+        let (shard, term, last_log) = (ShardId(6), 5, LastLog(Some(9)));
+        let usage = Usage {
+            vhosts: vec![("v".into(), 2)],
+            users: vec![("u".into(), 3, 4)],
+        };
+        let messages = [
+            ToNode::Leads { shard, term },
+            ToNode::Reattached { shard, term },
+            ToNode::Low {
+                memory: false,
+                disk: true,
+            },
+            ToNode::Wants { shard },
+            ToNode::HasReplica { shard, last_log },
+            ToNode::Released { shard, last_log },
+            ToNode::Usage(usage),
+        ];
+        let hex = |message| -> String {
+            let head = encode_to_node(&message, Level::FIRST).unwrap().head;
+            head.iter().map(|byte| format!("{byte:02x}")).collect()
+        };
+        let expected = [
+            "ff0006000500000000000000000000000000",
+            "ff0106000500000000000000000000000000",
+            "ff0200010000000000000000000000000000",
+            "ff0306000000000000000000000000000000",
+            "ff0406000109000000000000000000000000",
+            "ff0506000109000000000000000000000000",
+            "ff76ffffffffffffff020000000000000075ffffffffffffff0300000000000000040000000000000006d7ffffff01000000dfffffff01000000",
+        ];
+        assert_eq!(messages.map(hex), expected);
     }
 
     #[test]

@@ -111,7 +111,7 @@ impl Death<'_> {
         })
     }
 
-    /// The elements of the header `x-death`. `first` makes the entry for a first death of this kind.
+    /// The elements of the header `x-death`. `first` makes the entry of a first such death.
     fn history(
         &self,
         before: &[Table<'_>],

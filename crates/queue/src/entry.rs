@@ -12,12 +12,15 @@
 //! dropped  4 queue (8)                                        the queue was deleted
 //! gone     5 session (24)                                     the session publishes no more
 //! ended    6 node (8) incarnation (8)                         sessions of this and earlier incarnations publish no more
-//! delivered 7 queue (8) position (8)                          messages before this position may have been delivered; all that there will ever be: 2^64 - 1
+//! delivered 7 queue (8) position (8)                          those before it may have been
+//!                                                             delivered; all to come: 2^64 - 1
 //!
 //! from level 3 on:
-//! time     8 milliseconds (8)                                 when the batches behind it arrived, since the Unix epoch
+//! time     8 milliseconds (8)                                 arrival of the batches behind it,
+//!                                                             since the Unix epoch
 //! marked   9 queue (8) position (8) count (4) mark (18)       see `crate::mark`
-//! refused 10 session (24) batch (8) runs (4) run*             items of the next batch that full queues refused, see `crate::refusals`
+//! refused 10 session (24) batch (8) runs (4) run*             items of the next batch that full
+//!                                                             queues refused: `crate::refusals`
 //! paused  11 queue (8) paused (1)
 //! active  12 queue (8) session (24) consumer (4)              the single active consumer
 //!

@@ -120,7 +120,7 @@ impl Shard {
         std::mem::take(&mut self.dropped)
     }
 
-    /// Record bytes of messages that were removed since this was last asked: what a checkpoint would free.
+    /// Record bytes that were removed since this was last asked, which a checkpoint would free.
     pub fn take_removed_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.removed_bytes)
     }

@@ -57,7 +57,7 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<Flow, Fault> {
         if !host.may_look_up()? {
-            return Ok(Flow::Hold);
+            return Ok(Flow::Later);
         }
         let tag = match m.consumer_tag.as_str()? {
             "" => format!("amq.ctag-{}", host.unique()),
@@ -145,7 +145,7 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<Flow, Fault> {
         if !host.may_look_up()? {
-            return Ok(Flow::Hold);
+            return Ok(Flow::Later);
         }
         let name = self.queue_name(m.queue)?;
         if is_address(&name) {

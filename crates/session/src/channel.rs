@@ -302,13 +302,13 @@ impl Channel {
         if self.transaction.is_some() {
             host.roll_back(number);
         }
-        let mut held = false;
+        let mut had_consumers = false;
         core.consumers.retain(|&consumer, entry| {
             let ours = entry.channel == number;
             if ours {
                 host.release(consumer);
             }
-            held |= ours;
+            had_consumers |= ours;
             !ours
         });
         *self = Self {
@@ -317,7 +317,7 @@ impl Channel {
             counts: self.counts,
             ..Self::new(number)
         };
-        if held {
+        if had_consumers {
             let id = core.next_request();
             self.farewell = Some((id, farewell));
             host.request(number, id, Request::Fence);

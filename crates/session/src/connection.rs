@@ -270,7 +270,7 @@ impl Session {
         {
             return match channel.accept(&mut self.core, &whole, host) {
                 Ok(Flow::Done) => Step::Consumed(len),
-                Ok(Flow::Hold | Flow::Stall) => Step::Wait,
+                Ok(Flow::Later | Flow::Stall) => Step::Wait,
                 Err(fault) => {
                     self.fault(number, fault, (60, 40), host);
                     Step::Consumed(len)
@@ -319,7 +319,7 @@ impl Session {
             Phase::Running if frame.channel != 0 => {
                 match self.channel_frame(&frame, &buf[..len], host) {
                     Flow::Done => Step::Consumed(len),
-                    Flow::Stall | Flow::Hold => Step::Wait,
+                    Flow::Stall | Flow::Later => Step::Wait,
                 }
             }
             Phase::Running if self.would_overtake(&frame) => Step::Wait,
@@ -371,7 +371,7 @@ impl Session {
             .is_some_and(|c| !c.backlog.is_empty());
         if !waits {
             match self.dispatch(frame, host) {
-                flow @ (Flow::Done | Flow::Hold) => return flow,
+                flow @ (Flow::Done | Flow::Later) => return flow,
                 Flow::Stall => {}
             }
         }
@@ -491,7 +491,7 @@ impl Session {
                     backlog.advance(len);
                     self.core.backlog = self.core.backlog.saturating_sub(len);
                 }
-                Flow::Stall | Flow::Hold => break,
+                Flow::Stall | Flow::Later => break,
             }
         }
         // A channel that is gone has taken all of it, or the connection is over.

@@ -33,7 +33,7 @@ pub enum Published {
     /// Not allowed.
     Refused(Refusal),
     /// Not now: offer it again.
-    Hold,
+    Later,
     /// This node may not route and has waited for as long as it may.
     Unavailable(String),
 }

@@ -74,5 +74,5 @@ pub(crate) enum Flow {
     /// Its channel waits for a reply: keep the frame and try again afterwards.
     Stall,
     /// The host cannot take publishes now: stop reading and try the same bytes again when it can.
-    Hold,
+    Later,
 }

@@ -237,7 +237,7 @@ impl Channel {
                 .map(|(flow, _)| flow);
         }
         if !host.has_room() {
-            return Ok(Flow::Hold);
+            return Ok(Flow::Later);
         }
         // The memory for a body is taken as it arrives, never as it is announced.
         let mut arriving = Arriving {
@@ -278,7 +278,7 @@ impl Channel {
             )));
         }
         if !host.has_room() {
-            return Ok(Flow::Hold);
+            return Ok(Flow::Later);
         }
         arriving.body.extend_from_slice(payload);
         arriving.count();
@@ -290,7 +290,7 @@ impl Channel {
             std::mem::take(&mut arriving.body),
         );
         let (flow, body) = self.finish_content(core, &properties, body, host)?;
-        if flow == Flow::Hold
+        if flow == Flow::Later
             && let Some(arriving) = self.content.as_mut().and_then(|c| c.arriving.as_mut())
         {
             // The same frame comes again.
@@ -320,7 +320,7 @@ impl Channel {
             body: &body,
         };
         let flow = self.accept(core, &whole, host)?;
-        if flow == Flow::Hold {
+        if flow == Flow::Later {
             self.content = Some(content);
         }
         Ok((flow, body))
@@ -369,7 +369,7 @@ impl Channel {
                 }
             }
             Published::Refused(refusal) => return Err(refusal.into()),
-            Published::Hold => return Ok(Flow::Hold),
+            Published::Later => return Ok(Flow::Later),
             Published::Unavailable(why) => match &mut self.confirms {
                 Some(confirms) => {
                     confirms.push_failed();

@@ -21,7 +21,7 @@ impl Channel {
         let name = without_line_breaks(m.exchange.as_str()?);
         if m.passive {
             if !host.may_look_up()? {
-                return Ok(Flow::Hold);
+                return Ok(Flow::Later);
             }
             host.find_exchange(&name)?;
             let ok = Method::ExchangeDeclareOk;
@@ -277,7 +277,7 @@ impl Channel {
         }
         if m.passive {
             if !host.may_look_up()? {
-                return Ok(Flow::Hold);
+                return Ok(Flow::Later);
             }
             // Here the empty name does not stand for the last queue.
             let name = without_line_breaks(m.queue.as_str()?).into_owned();
@@ -392,7 +392,7 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<Flow, Fault> {
         if !host.may_look_up()? {
-            return Ok(Flow::Hold);
+            return Ok(Flow::Later);
         }
         let name = self.queue_name(m.queue)?;
         host.may_read(&name)?;
@@ -415,7 +415,7 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<Flow, Fault> {
         if !host.may_look_up()? {
-            return Ok(Flow::Hold);
+            return Ok(Flow::Later);
         }
         let name = without_line_breaks(self.queue_name(m.queue)?).into_owned();
         host.may_configure(&name)?;

@@ -72,7 +72,7 @@ impl Transaction {
             }
             Published::Unroutable => self.dropped += 1,
             Published::Refused(refusal) => return Err(refusal.into()),
-            Published::Hold => return Ok(Flow::Hold),
+            Published::Later => return Ok(Flow::Later),
             Published::Unavailable(why) => return Err(unavailable(&why)),
         }
         self.publishes += 1;

@@ -266,7 +266,7 @@ impl Inspections {
     pub const NAME: &str = "inspections";
 
     /// An answer was right.
-    pub(crate) fn held(&mut self) {
+    pub(crate) fn count_check(&mut self) {
         self.checks += 1;
     }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// After a disturbance, messages that were under way may come late for so long.
-const SETTLED: Duration = Duration::from_secs(4);
+const LATE_MAX: Duration = Duration::from_secs(4);
 
 /// A message that was put back is in its place again after so long.
 const PLACED: Duration = Duration::from_secs(2);
@@ -203,7 +203,7 @@ impl Messages {
         let first = MessageId { number: 0, ..id };
         let passed = waiting
             .range(first..id)
-            .find(|(_, at)| **at + PLACED < now && disturbed + SETTLED <= **at);
+            .find(|(_, at)| **at + PLACED < now && disturbed + LATE_MAX <= **at);
         match passed {
             None => Ok(()),
             Some((earlier, at)) => Err(format!(
@@ -338,7 +338,7 @@ impl Messages {
         }
         // A delivery that a node was given before it was taken for dead may reach its client after
         // the redelivery that this caused.
-        let overtaken = !first && disturbed + SETTLED > now;
+        let overtaken = !first && disturbed + LATE_MAX > now;
         let is_second = !self.delivered_new.insert((queue.to_owned(), id));
         if is_second || (!first && !overtaken) {
             return Err(format!(
@@ -349,7 +349,7 @@ impl Messages {
             .latest
             .entry((delivery.consumer, id.publisher))
             .or_insert(id);
-        if latest.number > id.number && (delivery.durable || disturbed + SETTLED <= at) {
+        if latest.number > id.number && (delivery.durable || disturbed + LATE_MAX <= at) {
             return Err(format!(
                 "queue '{queue}' delivered message {id} after {latest} to one consumer, neither of them marked as redelivered; the last disturbance was at {disturbed:?}"
             ));

@@ -197,7 +197,7 @@ impl Life {
     /// A node may know of the end of the consumer's connection before its client does: nothing is wrong if it has ended.
     async fn judge(&mut self, verdict: Result<(), String>) -> Result<(), Failure> {
         match verdict {
-            Ok(()) => self.oracle.state().inspections.held(),
+            Ok(()) => self.oracle.state().inspections.count_check(),
             Err(what) => {
                 self.consumer.prefetch(self.prefetch).await?;
                 if !self.is_excused() {

@@ -146,7 +146,7 @@ impl Judge<'_> {
             let earlier = &all[..count];
             let held = earlier
                 .iter()
-                .find(|before| self.keeps(before, again.delivery.at));
+                .find(|before| self.still_holds(before, again.delivery.at));
             let (before, why) = match (held, earlier.last()) {
                 (Some(before), _) => (before, self.why_kept(before, again.delivery.at)),
                 (None, Some(before)) if !again.delivery.redelivered => {
@@ -172,7 +172,7 @@ impl Judge<'_> {
     }
 
     /// Whether the consumer had not given the message up by `at`: neither returned it nor lost its connection.
-    fn keeps(&self, got: &Got<'_>, at: Micros) -> bool {
+    fn still_holds(&self, got: &Got<'_>, at: Micros) -> bool {
         let returned = matches!(got.delivery.fate, Fate::Requeued(when) if when <= at);
         let gone = got
             .link

@@ -62,7 +62,7 @@ async fn a_node_tells_its_numbers_to_everybody() {
     let found = loop {
         let found = samples(&nobody.text("/metrics").await);
         // Sessions end in their own time, and shards hear of their leaders in theirs.
-        let settled = [
+        let expected = [
             ("rabbitmq_connections", 1.0),
             ("rabbitmq_channels", 1.0),
             ("rabbitmq_channels_closed_total", 3.0),
@@ -70,7 +70,7 @@ async fn a_node_tells_its_numbers_to_everybody() {
             ("warren_shards_owned", 8.0),
             ("warren_shard_groups_without_leader", 0.0),
         ];
-        if settled.iter().all(|(name, value)| found[*name] == *value) {
+        if expected.iter().all(|(name, value)| found[*name] == *value) {
             break found;
         }
         assert!(tokio::time::Instant::now() < deadline, "{found:?}");

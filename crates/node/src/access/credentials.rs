@@ -20,7 +20,7 @@ const PASSES: u32 = 2;
 /// seconds.
 const MEMORY_KIB_MAX: u32 = 256 * 1024;
 const PASSES_MAX: u32 = 16;
-const LANES_MAX: u32 = 16;
+const PARALLELISM_MAX: u32 = 16;
 
 /// Draws a salt, as much of it as the hash takes.
 pub(crate) fn draw_salt(hashing: PasswordHashing, random: &mut impl RngCore) -> [u8; SALT_LEN] {
@@ -120,10 +120,10 @@ pub fn check_argon2id(text: &str) -> Result<(), String> {
         Params::try_from(&hash).map_err(|error| format!("its parameters are bad: {error}"))?;
     if params.m_cost() > MEMORY_KIB_MAX
         || params.t_cost() > PASSES_MAX
-        || params.p_cost() > LANES_MAX
+        || params.p_cost() > PARALLELISM_MAX
     {
         return Err(format!(
-            "it costs too much: at most m={MEMORY_KIB_MAX}, t={PASSES_MAX} and p={LANES_MAX} are possible"
+            "it costs too much: at most m={MEMORY_KIB_MAX}, t={PASSES_MAX} and p={PARALLELISM_MAX} are possible"
         ));
     }
     Ok(())

@@ -162,8 +162,8 @@ impl AccessControl<'_> {
         if issuer != self.node.id() && is_up != Some(true) {
             return Err(TicketError::Ended);
         }
-        let (question, until) = (Inquiry::Ticket { id, revoke }, Instant::now() + deadline);
-        let answer: Option<Option<Stub>> = self.node.ask(issuer, &question, until).await;
+        let (inquiry, until) = (Inquiry::Ticket { id, revoke }, Instant::now() + deadline);
+        let answer: Option<Option<Stub>> = self.node.ask(issuer, &inquiry, until).await;
         answer
             .ok_or(TicketError::IssuerSilent)?
             .ok_or(TicketError::Ended)

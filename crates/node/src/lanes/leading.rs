@@ -1,8 +1,8 @@
 //! A lane's shards: it applies their entries, and begins and ceases to lead them.
 
 use super::{Hosted, Lane, Led, Realm, ShardMessage, lane_at};
-use crate::directory::leaders;
 use crate::node::Node;
+use crate::node::directory::leaders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use warren_consensus::{Committed, Leadership};
@@ -39,7 +39,7 @@ impl Lane {
                 }
                 self.lead(realm, Leader::hand_over);
             }
-            ShardMessage::KeepsLeading { term } => self.lead_in(realm, term, Leader::keep_leading),
+            ShardMessage::HandOverFailed { term } => self.lead_in(realm, term, Leader::resume),
             ShardMessage::Forget(done) => {
                 self.follow(shard);
                 self.forget(shard, done);
@@ -131,7 +131,7 @@ impl Lane {
             }
         });
         self.check_backing();
-        node.placer.forget_wants(shard);
+        node.elected(shard);
         // First this, so that the lane is told of each queue that the table gets behind its look.
         leaders::announce(&node, shard, term);
         self.revise(realm);

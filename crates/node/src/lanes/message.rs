@@ -1,7 +1,7 @@
 //! Messages to a lane.
 
 use super::{Hosted, Realm};
-use crate::counters::queue_rows::Told;
+use crate::node::counters::queue_rows::Told;
 use crate::wire::ToOwner;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -82,7 +82,7 @@ pub(crate) enum ShardMessage {
     /// Leadership is about to be handed over: says exactly what was delivered, and answers when that is proposed.
     HandingOver(oneshot::Sender<()>),
     /// It was not handed over.
-    KeepsLeading {
+    HandOverFailed {
         term: u64,
     },
 }

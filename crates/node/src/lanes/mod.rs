@@ -5,8 +5,9 @@
 //! its leader, and carries out what they ask for. Then the lane sleeps until the next message, or
 //! the moment that a leader has named.
 //! Invariant: a turn waits for no other task or node, and no queue's records are read in it
-//! ([`reads`]). It may move messages to the store and write a checkpoint, unsynced. A message about a queue that the table does not have yet is put
-//! aside ([`early`]); any other queue that the table lacks is deleted.
+//! ([`reads`]) but to move them to the store. Its writes, such as checkpoints, are unsynced.
+//! A message about a queue that the table does not have yet is put aside ([`early`]); any other
+//! queue that the table lacks is deleted.
 
 mod checkpoints;
 mod dead_letters;
@@ -27,9 +28,9 @@ pub(crate) use leading::BACKED_WITHIN;
 pub(crate) use message::{LaneMessage, ShardMessage};
 pub(crate) use replica::Hosted;
 
-use crate::counters::queue_rows::Told;
-use crate::directory::owners::{lane_of, lane_of_shard};
 use crate::node::Node;
+use crate::node::counters::queue_rows::Told;
+use crate::node::directory::owners::{lane_of, lane_of_shard};
 use crate::wire::{Answer, Ask, Question, ToOwner};
 use dead_letters::Forwarder;
 use early::Early;

@@ -5,8 +5,8 @@
 //! from a request for counts. Nobody waits for a node beyond the deadline, nor for one from which
 //! nothing has come for some heartbeats.
 
-use crate::alarms::watermarks::NewWatermarks;
 use crate::node::Node;
+use crate::sessions::alarms::watermarks::NewWatermarks;
 use bytes::Bytes;
 use futures::future::join_all;
 use serde::de::DeserializeOwned;

@@ -1,8 +1,8 @@
 //! The address that a message for a queue or a shard goes to now.
 
 use super::Node;
-use crate::directory::owners::{Address, Owners, lane_of, lane_of_shard};
-use crate::directory::ownership::Ownership;
+use crate::node::directory::owners::{Address, Owners, lane_of, lane_of_shard};
+use crate::node::directory::ownership::Ownership;
 use std::sync::Arc;
 use warren_consensus::ShardStatus;
 use warren_model::command::Place;

@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::access::audit::{Asked, Who};
-use crate::counters::churn::Churned;
+use crate::node::counters::churn::Churned;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{ProposeError, Proposed};

@@ -1,12 +1,12 @@
 //! Messages between a node's parts, here or on other nodes: to lanes, to sessions, to nodes as such.
 
 use super::Node;
-use crate::alarms::Low;
-use crate::directory::leaders::{self, Leader};
-use crate::directory::owners::{Address, lane_of_shard};
 use crate::lanes::LaneMessage;
 use crate::lanes::ShardMessage;
+use crate::node::directory::leaders::{self, KnownLeader};
+use crate::node::directory::owners::{Address, lane_of_shard};
 use crate::operators::observe;
+use crate::sessions::alarms::Low;
 use crate::sessions::connection::Inbox;
 use crate::shards::placer;
 use crate::wire::{ToNode, ToOwner, ToSession, encode_to_node, encode_to_owner, encode_to_session};
@@ -48,7 +48,7 @@ impl Node {
     pub(super) fn from_node(self: &Arc<Self>, from: NodeId, message: ToNode) {
         match message {
             ToNode::Leads { shard, term } => {
-                leaders::announced(self, shard, Leader { term, node: from });
+                leaders::announced(self, shard, KnownLeader { term, node: from });
             }
             ToNode::Reattached { shard, term } => {
                 self.to_shard(shard, ShardMessage::Reattached { node: from, term });
@@ -57,7 +57,7 @@ impl Node {
                 self.alarms().peer_is_low(from, Some(Low { memory, disk }))
             }
             ToNode::Wants { shard } => self.placer.note_want(shard, from),
-            ToNode::Holds { shard, last_log } => {
+            ToNode::HasReplica { shard, last_log } => {
                 if placer::has_removed(self, shard, from) {
                     self.send_to_node(from, ToNode::Released { shard, last_log });
                 }

@@ -5,14 +5,14 @@ use super::wiring::Wiring;
 use super::{Node, NodeError};
 use crate::access::AccessState;
 use crate::access::roster::Roster;
-use crate::alarms::AlarmState;
-use crate::alarms::watermarks::{Watermarks, watch_disk};
 use crate::config::Config;
-use crate::counters::Counters;
-use crate::directory::leaders::Leaders;
-use crate::directory::owners::{CurrentOwners, LANES};
 use crate::lanes::Lane;
+use crate::node::counters::Counters;
+use crate::node::directory::leaders::Leaders;
+use crate::node::directory::owners::{CurrentOwners, LANES};
 use crate::operators::history::History;
+use crate::sessions::alarms::AlarmState;
+use crate::sessions::alarms::watermarks::{Watermarks, watch_disk};
 use crate::sessions::registry::Registry;
 use crate::sessions::replies::Recipients;
 use crate::shards::desk::Desk;
@@ -131,6 +131,13 @@ impl Node {
         let metadata = Metadata::open(group, editions, wiring.clone()).await?;
         let cluster = {
             let table = metadata.table().read();
+            if let Some(own) = table.node(id)
+                && own.name != config.name
+                && table.nodes().count() == 1
+                && config.peers.len() > 1
+            {
+                return Err(NodeError::RanAlone(own.name.clone()));
+            }
             let _ = node.owners.set(CurrentOwners::new(&table));
             let _ = node.access.roster.set(Roster::new(&table));
             table.cluster()

@@ -2,8 +2,8 @@
 
 use super::Node;
 use crate::access::audit;
-use crate::counters::churn::Churned;
 use crate::lanes::{LaneMessage, lane_at};
+use crate::node::counters::churn::Churned;
 use crate::sessions::connection::Inbox;
 use crate::sessions::replies;
 use crate::wire::{FromPeer, ToNode, decode_from_peer, decode_to_session};
@@ -197,5 +197,45 @@ impl Handler for Wiring {
 
     fn refused(&self, peer_address: &str, reason: String) {
         tracing::debug!(peer = peer_address, reason, "a peer refuses to be linked");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::COMMAND_DEADLINE;
+    use crate::testing::{Amqp, start};
+    use std::sync::Arc;
+    use warren_model::Command;
+    use warren_protocol::Method;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_snapshot_that_lacks_a_connections_user_or_virtual_host_closes_it() {
+        let deletions = [
+            Command::DeleteUser {
+                name: "guest".into(),
+            },
+            Command::DeleteVhost { name: "/".into() },
+        ];
+        for deletion in deletions {
+            let node = start().await;
+            let wiring = Wiring(Arc::downgrade(&node));
+            let mut client = Amqp::open(&node).await;
+            wiring.replaced(0);
+            client.declare("q").await;
+            // A snapshot brings no events: the session must not hear of the deletion itself.
+            let sessions = std::mem::take(&mut *node.sessions.write());
+            let deleted = node.metadata().propose(deletion, COMMAND_DEADLINE).await;
+            deleted.unwrap();
+            *node.sessions.write() = sessions;
+            wiring.replaced(0);
+            let code = client.frame(|frame| {
+                let Ok(Method::ConnectionClose(close)) = Method::decode(frame.payload) else {
+                    panic!("{frame:?}")
+                };
+                close.reply_code
+            });
+            assert_eq!(code.await, Some(320));
+        }
     }
 }

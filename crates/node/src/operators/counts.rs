@@ -1,10 +1,10 @@
 //! How many messages and consumers queues have, asked of their owners wherever they are: for listings.
 
-use crate::counters::queue_rows::{self, QueueStats, Told};
-use crate::directory::leaders::Leader;
-use crate::directory::ownership::Ownership;
 use crate::lanes::LaneMessage;
 use crate::node::Node;
+use crate::node::counters::queue_rows::{self, QueueStats, Told};
+use crate::node::directory::leaders::KnownLeader;
+use crate::node::directory::ownership::Ownership;
 use crate::operators::Operators;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -60,7 +60,7 @@ impl QueueCounts {
     }
 
     /// Whether a shard is between two leaders: the last one that is known lives, and did not answer as such.
-    fn changes_hands(&self, shard: ShardId, last: Option<Leader>) -> bool {
+    fn changes_hands(&self, shard: ShardId, last: Option<KnownLeader>) -> bool {
         !self.leaders.contains_key(&shard)
             && last.is_none_or(|leader| !self.silent.contains(&leader.node))
     }
@@ -99,14 +99,14 @@ impl Operators<'_> {
         loop {
             let shards = self.shards_of(ids.as_deref());
             let known = shards.into_iter().map(|s| (s, self.node.leaders().get(s)));
-            let mut changing: Vec<(ShardId, Option<Leader>)> = known.collect();
+            let mut changing: Vec<(ShardId, Option<KnownLeader>)> = known.collect();
             let left = deadline.saturating_sub(begun.elapsed());
             self.ask_owners(ids.as_deref(), left, &mut counts).await;
             changing.retain(|(shard, last)| counts.changes_hands(*shard, *last));
             if changing.is_empty() || begun.elapsed() >= patience {
                 return counts;
             }
-            let has_new_leader = |(shard, last): &(ShardId, Option<Leader>)| {
+            let has_new_leader = |(shard, last): &(ShardId, Option<KnownLeader>)| {
                 let now = self.node.leaders().get(*shard);
                 now.is_some() && now != *last
             };
@@ -234,7 +234,7 @@ pub(crate) fn answer(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::directory::owners::Owners;
+    use crate::node::directory::owners::Owners;
     use warren_model::command::{DeclareQueue, NodeUp};
     use warren_model::{Command, Incarnation, Outcome, SessionId};
     use warren_routing::Applied;

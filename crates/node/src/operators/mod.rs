@@ -1,6 +1,6 @@
 //! Operators' questions.
 //!
-//! Flow: sessions and lanes count as they work ([`crate::counters`]); [`observe`] and [`counts`]
+//! Flow: sessions and lanes count as they work ([`crate::node::counters`]); [`observe`] and [`counts`]
 //! ask all nodes when somebody looks, and [`history`] does so at a steady pace.
 
 pub(crate) mod counts;

@@ -1,13 +1,13 @@
 //! Connections, exchanges and processes of all nodes, and this node's answers to inquiries.
 
 use crate::access::audit::{self, Who};
-use crate::alarms::watermarks;
-use crate::counters::meter::{MessageStats, add_stats};
 use crate::node::Node;
+use crate::node::counters::meter::{MessageStats, add_stats};
 use crate::node::inquiry::{Detail, Inquiry, Observed};
 use crate::operators::Operators;
 use crate::operators::process::NodeInfo;
 use crate::operators::table_diff;
+use crate::sessions::alarms::watermarks;
 use crate::sessions::registry::ConnectionInfo;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -49,8 +49,8 @@ impl Operators<'_> {
             .of_all(|node| async move {
                 let (mut all, mut after) = (Vec::new(), 0);
                 loop {
-                    let question = Inquiry::Connections { after, detail };
-                    let page: Connections = self.node.ask(node, &question, until).await?;
+                    let inquiry = Inquiry::Connections { after, detail };
+                    let page: Connections = self.node.ask(node, &inquiry, until).await?;
                     all.extend(page.items);
                     match page.more {
                         Some(more) if more > after => after = more,
@@ -84,8 +84,8 @@ impl Operators<'_> {
                 let (mut all, mut after) = (Vec::new(), None);
                 loop {
                     let only = only.clone();
-                    let question = Inquiry::Exchanges { after, only };
-                    let page: Vec<OfExchange> = self.node.ask(node, &question, until).await?;
+                    let inquiry = Inquiry::Exchanges { after, only };
+                    let page: Vec<OfExchange> = self.node.ask(node, &inquiry, until).await?;
                     let more = page.last().filter(|_| page.len() == EXCHANGES);
                     after = more.map(|(vhost, name, _)| (vhost.clone(), name.clone()));
                     all.extend(page);
@@ -138,26 +138,26 @@ impl Operators<'_> {
     }
 }
 
-/// Answers another node's question.
+/// Answers another node's inquiry.
 pub(crate) fn answer(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
-    let question = match serde_json::from_slice(&frame.bulk) {
-        Ok(question) => question,
+    let inquiry = match serde_json::from_slice(&frame.bulk) {
+        Ok(inquiry) => inquiry,
         Err(error) => {
-            tracing::warn!(%error, "a peer's question for operators was dropped");
+            tracing::warn!(%error, "a peer's inquiry for operators was dropped");
             return;
         }
     };
     let node = node.clone();
     tokio::spawn(async move {
-        if let Some(answer) = answer_to(&node, question).await {
+        if let Some(answer) = answer_to(&node, inquiry).await {
             reply.send(Frame::new(Bytes::new(), answer));
         }
     });
 }
 
-/// The answer to a question; none to one that a later release asks.
-pub(crate) async fn answer_to(node: &Arc<Node>, question: serde_json::Value) -> Option<Vec<u8>> {
-    match serde_json::from_value(question).ok()? {
+/// The answer to an inquiry; none to one that a later release asks.
+pub(crate) async fn answer_to(node: &Arc<Node>, inquiry: serde_json::Value) -> Option<Vec<u8>> {
+    match serde_json::from_value(inquiry).ok()? {
         Inquiry::Connections { after, detail } => {
             let items = node
                 .registry()
@@ -246,15 +246,15 @@ mod tests {
 
     #[test]
     fn questions_of_a_neighbouring_release_are_read_as_far_as_they_are_known() {
-        let question = |text: &str| serde_json::from_str::<Inquiry>(text);
+        let inquiry = |text: &str| serde_json::from_str::<Inquiry>(text);
         assert!(matches!(
-            question(r#"{"ask": "connections", "after": 3, "colour": "red"}"#),
+            inquiry(r#"{"ask": "connections", "after": 3, "colour": "red"}"#),
             Ok(Inquiry::Connections {
                 after: 3,
                 detail: Detail::Connections
             })
         ));
-        assert!(question(r#"{"ask": "weather"}"#).is_err());
+        assert!(inquiry(r#"{"ask": "weather"}"#).is_err());
         let info: NodeInfo = serde_json::from_str(r#"{"alarm": true, "moon": 1}"#).unwrap();
         assert!(info.alarm && info.stats.is_empty());
     }

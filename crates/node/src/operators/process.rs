@@ -1,9 +1,9 @@
 //! A node's process and its links, as operators see them.
 
-use crate::alarms::FreeDisk;
 use crate::config::Files;
-use crate::counters::meter::MessageStats;
+use crate::node::counters::meter::MessageStats;
 use crate::operators::Operators;
+use crate::sessions::alarms::FreeDisk;
 use crate::shards::moves::ReplicaMove;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -49,8 +49,9 @@ pub struct NodeInfo {
     pub serves: bool,
     /// How its storage has failed, if it has.
     pub storage_failure: Option<String>,
-    /// Shards of which it holds a replica now; none until it knows what it has from before its start.
-    pub shards_held: Option<u64>,
+    /// Shards of which it has a replica now; none until it knows those from before its start.
+    #[serde(rename = "shards_held")]
+    pub replicas: Option<u64>,
     /// Shards that it leads now.
     pub shards_led: u64,
     /// Replicas of these that are not yet where the ring wants them.
@@ -164,7 +165,7 @@ impl Operators<'_> {
             listeners: self.node.config().listeners.clone(),
             serves: self.node.metadata().may_route() && !self.node.is_stopping(),
             storage_failure: self.node.storage_failure().map(|error| error.to_string()),
-            shards_held: unopened.map(|more| (self.node.shards().shards().len() + more) as u64),
+            replicas: unopened.map(|more| (self.node.shards().shards().len() + more) as u64),
             shards_led: self.node.leaders().of(self.node.id()).len() as u64,
             replica_moves: self.node.placement().replica_moves(),
             version: env!("CARGO_PKG_VERSION").to_owned(),

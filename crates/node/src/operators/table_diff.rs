@@ -26,7 +26,7 @@ const DIFFERENCES_MAX: usize = 1000;
 /// How long nodes are asked for digests at one index.
 const AGREE_DEADLINE: Duration = Duration::from_millis(1500);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
-/// How long a question about unequal tables may take in all: a large table takes a second a pass.
+/// How long an inquiry about unequal tables may take in all: a large table takes a second a pass.
 const PASSES_DEADLINE: Duration = Duration::from_secs(8);
 
 /// A table's digest and the index that it belongs to.
@@ -134,16 +134,14 @@ impl Operators<'_> {
             table.nodes().map(|known| known.id).collect()
         };
         diff.nodes.extend(everybody.iter().map(|id| (*id, None)));
-        let question = Inquiry::Digest;
+        let inquiry = Inquiry::Digest;
         let mut digests: Answers<TableDigest> = self
-            .of_nodes(&everybody, &question, started + deadline)
+            .of_nodes(&everybody, &inquiry, started + deadline)
             .await;
         while !at_one_index(&digests) && started.elapsed() < AGREE_DEADLINE {
             tokio::time::sleep(ASK_AGAIN_AFTER).await;
             let answered: Vec<NodeId> = digests.keys().copied().collect();
-            let again = self
-                .of_nodes(&answered, &question, started + deadline)
-                .await;
+            let again = self.of_nodes(&answered, &inquiry, started + deadline).await;
             digests.extend(again);
         }
         let silent = digests.len() < everybody.len();
@@ -168,8 +166,8 @@ impl Operators<'_> {
         loop {
             let sums: Answers<Sums> = self.of_nodes(nodes, &Inquiry::Sums, until).await;
             let (buckets, more) = differing_parts(&sums);
-            let question = Inquiry::Hashes { buckets };
-            let hashes: Answers<Hashes> = self.of_nodes(nodes, &question, until).await;
+            let inquiry = Inquiry::Hashes { buckets };
+            let hashes: Answers<Hashes> = self.of_nodes(nodes, &inquiry, until).await;
             let complete = sums.len() == nodes.len() && hashes.len() == nodes.len();
             let before = sums.values().map(Indexed::index).next();
             let after = hashes.values().map(Indexed::index).next();
@@ -200,8 +198,8 @@ impl Operators<'_> {
             if hashes.is_empty() {
                 continue;
             }
-            let question = Inquiry::Describe { hashes };
-            let answer: Option<Vec<Described>> = self.node.ask(*node, &question, until).await;
+            let inquiry = Inquiry::Describe { hashes };
+            let answer: Option<Vec<Described>> = self.node.ask(*node, &inquiry, until).await;
             described.extend(answer.unwrap_or_default().into_iter().map(|d| (d.hash, d)));
         }
         let mut differences = Vec::new();
@@ -229,12 +227,12 @@ impl Operators<'_> {
     async fn of_nodes<T: DeserializeOwned>(
         self,
         nodes: &[NodeId],
-        question: &Inquiry,
+        inquiry: &Inquiry,
         until: Instant,
     ) -> Answers<T> {
         let asked = nodes
             .iter()
-            .map(|node| self.node.ask(*node, question, until));
+            .map(|node| self.node.ask(*node, inquiry, until));
         let answers = futures::future::join_all(asked).await;
         let all = nodes.iter().copied().zip(answers);
         all.filter_map(|(node, answer)| Some((node, answer?)))

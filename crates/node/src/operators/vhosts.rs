@@ -1,8 +1,8 @@
 //! Totals of virtual hosts: each node adds up its own queues and connections, so that an answer is
 //! as long as there are virtual hosts, however many queues there are.
 
-use crate::counters::meter::{MessageStats, Rated, add_stats};
-use crate::counters::queue_rows::QueueStats;
+use crate::node::counters::meter::{MessageStats, Rated, add_stats};
+use crate::node::counters::queue_rows::QueueStats;
 use crate::node::inquiry::Detail;
 use crate::node::inquiry::{Inquiry, Observed};
 use crate::operators::Operators;

@@ -17,9 +17,9 @@ pub(crate) use inbox::Inbox;
 
 use crate::access::audit::{self, Who};
 use crate::access::login_counts::LoginOver;
-use crate::counters::churn::Churned;
-use crate::counters::meter::{self, MessageStats, Meter, rated};
 use crate::node::Node;
+use crate::node::counters::churn::Churned;
+use crate::node::counters::meter::{self, MessageStats, Meter, rated};
 use crate::node::inquiry::Detail;
 use crate::sessions::client::Client;
 use crate::sessions::parting::part;

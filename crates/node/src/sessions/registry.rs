@@ -5,7 +5,7 @@
 //! answer in time: then it is shown without numbers. It can be closed all the same
 //! ([`Registry::cut_off`]).
 
-use crate::counters::meter::{MessageStats, Rated};
+use crate::node::counters::meter::{MessageStats, Rated};
 use crate::node::inquiry::Detail;
 use crate::sessions::connection::Inbox;
 use parking_lot::RwLock;

@@ -28,7 +28,7 @@ pub(super) async fn one(
     let _ = tokio::time::timeout(WRITTEN_DEADLINE, written).await;
     let result = node.shards().transfer(shard, to).await;
     if result.is_err() {
-        node.to_shard(shard, ShardMessage::KeepsLeading { term });
+        node.to_shard(shard, ShardMessage::HandOverFailed { term });
     }
     result
 }

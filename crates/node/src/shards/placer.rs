@@ -9,9 +9,9 @@
 //! on the word of its shard's leader only; a node does one change at a time, so that moves are
 //! paced.
 
-use crate::directory::owners::{Owners, preferred_leader};
 use crate::lanes::{BACKED_WITHIN, ShardMessage, open_replica, state_keys};
 use crate::node::Node;
+use crate::node::directory::owners::{Owners, preferred_leader};
 use crate::shards::hand_over;
 use crate::wire::{LastLog, ToNode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,7 +86,7 @@ impl Placer {
     /// As the metadata group's leader: places shards where the ring wants them.
     async fn place(&mut self) {
         let status = self.node.metadata().status();
-        if status.leader != Some(self.node.id()) || !status.lease_held {
+        if status.leader != Some(self.node.id()) || !status.has_lease {
             return;
         }
         let placements = {
@@ -194,7 +194,7 @@ impl Placer {
         {
             let last_log = LastLog(status.last_log);
             self.node
-                .send_to_node(leader.node, ToNode::Holds { shard, last_log });
+                .send_to_node(leader.node, ToNode::HasReplica { shard, last_log });
         }
     }
 

@@ -161,7 +161,7 @@ impl Index {
         }
     }
 
-    /// Removes the messages of `position..position + count` that are there, and returns how many that were.
+    /// Removes the messages of `position..position + count` that are there, and counts them.
     pub fn remove(&mut self, position: u64, count: u32) -> u32 {
         let end = position.saturating_add(u64::from(count));
         let mut at = self.extents.partition_point(|e| e.end() <= position);

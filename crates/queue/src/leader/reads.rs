@@ -3,7 +3,7 @@
 //! Flow: [`Leader::next_read`] gathers what queues want, in the order in which they began to wait.
 //! The caller performs the [`Read`] where the disk holds up nobody, and gives its [`Contents`] to
 //! [`Leader::take_in`]. One read is under way at a time.
-//! Messages may go, or move to the store, meanwhile: each is looked up anew when its queue takes it.
+//! Messages may go, or move to the store, meanwhile: each is looked up anew when it is taken.
 
 use super::surroundings::{Surroundings, live};
 use super::{Leader, Served, Turn};

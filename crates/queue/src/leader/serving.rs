@@ -116,7 +116,7 @@ impl Leader {
     }
 
     /// The hand-over came to nothing: queues are in use again.
-    pub fn keep_leading(&mut self, turn: &mut Turn<'_>) {
+    pub fn resume(&mut self, turn: &mut Turn<'_>) {
         self.log_use(|served| {
             if served.has_consumers() {
                 IN_USE

@@ -5,8 +5,10 @@
 mod channels;
 mod closing;
 mod cuts;
+mod declares;
 mod delivery;
 mod handshake;
+mod host;
 mod hostile;
 mod peer;
 mod pipeline;

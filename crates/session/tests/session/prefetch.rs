@@ -477,7 +477,7 @@ impl World {
         }
     }
 
-    fn settle_down(&mut self, rng: &mut Rng, seed: u64) {
+    fn run_until_quiet(&mut self, rng: &mut Rng, seed: u64) {
         while self.step(rng) {}
         self.check_rest(seed);
     }
@@ -494,11 +494,11 @@ fn run(seed: u64, strict: bool) -> u64 {
             world.act(&mut rng);
         }
         if rng.one_in(40) {
-            world.settle_down(&mut rng, seed);
+            world.run_until_quiet(&mut rng, seed);
         }
     }
     // All is acknowledged until nothing is left.
-    world.settle_down(&mut rng, seed);
+    world.run_until_quiet(&mut rng, seed);
     while let Some((tag, _)) = world.open.pop_front() {
         world.peer.method(
             1,
@@ -508,7 +508,7 @@ fn run(seed: u64, strict: bool) -> u64 {
             },
         );
         world.calls();
-        world.settle_down(&mut rng, seed);
+        world.run_until_quiet(&mut rng, seed);
     }
     assert!(
         world.owners.values().all(|o| !o.active || o.ready == 0),

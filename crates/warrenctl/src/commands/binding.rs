@@ -105,7 +105,7 @@ fn delete(context: &Context, ends: &Ends) -> Result<(), Failure> {
             ends.source, ends.destination, ends.vhost, ends.key
         )));
     };
-    context.confirm(&format!(
+    context.ask_if_meant(&format!(
         "Take the binding of '{}' to '{}' with key '{}' away",
         ends.destination, ends.source, ends.key
     ))?;

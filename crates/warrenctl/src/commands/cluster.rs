@@ -123,7 +123,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Drain(Drain { leaving, force }) => empty(context, leaving, *force),
         Verb::Revive(options) => revive(context, options),
         Verb::Forget(Forget { node, force }) => {
-            context.confirm(&format!("Take node '{node}' out of the cluster for good"))?;
+            context.ask_if_meant(&format!("Take node '{node}' out of the cluster for good"))?;
             forget(context, node, *force)
         }
         Verb::AwaitReady(options) => await_ready(context, options),
@@ -136,7 +136,7 @@ pub fn drain(context: &Context, options: &Leaving) -> Result<(), Failure> {
 }
 
 fn empty(context: &Context, options: &Leaving, force: bool) -> Result<(), Failure> {
-    context.confirm(&format!(
+    context.ask_if_meant(&format!(
         "Move all replicas and leaderships away from node '{}'",
         options.node
     ))?;

@@ -97,11 +97,11 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             context.object(&answer)
         }
         Verb::Close(Close { name, reason }) => {
-            context.confirm(&format!("Close connection '{name}'"))?;
+            context.ask_if_meant(&format!("Close connection '{name}'"))?;
             close(context, name, reason)
         }
         Verb::CloseAll(CloseAll { of_user, reason }) => {
-            context.confirm(&format!("Close all connections of user '{of_user}'"))?;
+            context.ask_if_meant(&format!("Close all connections of user '{of_user}'"))?;
             close_all(context, of_user, reason)
         }
     }

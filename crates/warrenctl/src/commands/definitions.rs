@@ -206,7 +206,7 @@ pub fn import(
     if !context.yes
         && let Some(changes) = changed(&post("checking", "dry_run")?)
     {
-        context.confirm(&format!(
+        context.ask_if_meant(&format!(
             "Change what is there already: {changes} (--dry-run says what else there is)"
         ))?;
     }

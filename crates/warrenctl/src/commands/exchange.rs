@@ -97,7 +97,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Delete(options) => {
             let InVhost { name, vhost } = &options.exchange;
-            context.confirm(&format!(
+            context.ask_if_meant(&format!(
                 "Delete exchange '{name}' in vhost '{vhost}' and its bindings"
             ))?;
             let query: &[(&str, &str)] = if options.if_unused {

@@ -161,7 +161,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Clear(Clear { limit, of }) => {
             let (kind, name) = of.kind_and_name();
             let limit = limit.name();
-            context.confirm(&format!("Take {limit} of {} '{name}' away", kind.noun()))?;
+            context.ask_if_meant(&format!("Take {limit} of {} '{name}' away", kind.noun()))?;
             clear(context, kind, name, &limit)
         }
     }

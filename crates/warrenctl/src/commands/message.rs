@@ -107,7 +107,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Move(options) => shelf::move_to(context, options),
         Verb::Return(options) => shelf::return_home(context, options),
         Verb::Purge(queue) => {
-            context.confirm(&format!(
+            context.ask_if_meant(&format!(
                 "Take all messages out of queue '{}' in vhost '{}'",
                 queue.name, queue.vhost
             ))?;

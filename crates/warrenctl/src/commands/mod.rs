@@ -153,7 +153,7 @@ impl Context {
     }
 
     /// Asks whether something that cannot be undone is meant.
-    pub fn confirm(&self, what: &str) -> Result<(), Failure> {
+    pub fn ask_if_meant(&self, what: &str) -> Result<(), Failure> {
         if self.yes {
             return Ok(());
         }

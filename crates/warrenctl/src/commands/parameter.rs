@@ -100,7 +100,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Set(SetOf { set: options, of }) => set(context, of.owner(), options),
         Verb::Clear(Name { name, of }) => {
-            context.confirm(&format!("Take parameter '{name}' away"))?;
+            context.ask_if_meant(&format!("Take parameter '{name}' away"))?;
             clear(context, of.owner(), name)
         }
     }

@@ -78,7 +78,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             set(context, &options.name, &options.vhost, patterns)
         }
         Verb::Clear(Clear { name, vhost }) => {
-            context.confirm(&format!(
+            context.ask_if_meant(&format!(
                 "Take all permissions of user '{name}' in vhost '{vhost}' away"
             ))?;
             clear(context, name, vhost)

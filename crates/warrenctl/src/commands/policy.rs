@@ -121,7 +121,7 @@ pub fn run(context: &Context, kind: Kind, verb: &Verb) -> Result<(), Failure> {
             put(context, kind, &options.policy, &body)
         }
         Verb::Delete(policy) => {
-            context.confirm(&format!(
+            context.ask_if_meant(&format!(
                 "Take {} '{}' in vhost '{}' away",
                 kind.noun(),
                 policy.name,

@@ -224,7 +224,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Delete(options) => {
             let InVhost { name, vhost } = &options.queue;
-            context.confirm(&format!(
+            context.ask_if_meant(&format!(
                 "Delete queue '{name}' in vhost '{vhost}' and what is in it"
             ))?;
             delete(context, options)
@@ -237,7 +237,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Resume(queue) => shelf::pause(context, queue, false),
         Verb::Parked(options) => shelf::parked(context, options),
         Verb::Purge(queue) => {
-            context.confirm(&format!(
+            context.ask_if_meant(&format!(
                 "Take all messages out of queue '{}' in vhost '{}'",
                 queue.name, queue.vhost
             ))?;

@@ -141,7 +141,7 @@ pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
             "returned",
         )
     } else if options.delete {
-        context.confirm(&format!(
+        context.ask_if_meant(&format!(
             "Delete the parked messages of queue '{}' in vhost '{}'",
             queue.name, queue.vhost
         ))?;

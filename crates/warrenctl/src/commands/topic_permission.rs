@@ -88,7 +88,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             vhost,
             exchange,
         }) => {
-            context.confirm(&format!(
+            context.ask_if_meant(&format!(
                 "Let user '{name}' use any routing key in vhost '{vhost}'"
             ))?;
             clear(context, name, vhost, exchange.as_deref())

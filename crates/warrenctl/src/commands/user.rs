@@ -167,7 +167,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::SetTags(SetTags { name, tags, force }) => set_tags(context, name, tags, *force),
         Verb::Delete(Delete { name, force }) => {
-            context.confirm(&format!("Delete user '{name}' and its permissions"))?;
+            context.ask_if_meant(&format!("Delete user '{name}' and its permissions"))?;
             delete(context, name, *force)
         }
     }

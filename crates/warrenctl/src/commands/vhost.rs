@@ -62,7 +62,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Show(Name { name }) => context.object(&context.client.get(&path(name), &[])?),
         Verb::Declare(options) => declare(context, options),
         Verb::Delete(Name { name }) => {
-            context.confirm(&format!("Delete vhost '{name}' and all that is in it"))?;
+            context.ask_if_meant(&format!("Delete vhost '{name}' and all that is in it"))?;
             delete(context, name)
         }
     }

@@ -94,8 +94,8 @@ pub(super) async fn timeout(trial: &Trial, worker: &mut Worker) -> Outcome {
     client.close().await
 }
 
-/// A rejected message pauses, the second time for twice as long or by a multiplier. The pause is not short while the
-/// client's node has no fault, and not long in calm.
+/// A rejected message pauses, the second time for twice as long or by a multiplier. The pause is
+/// not short while the client's node has no fault, and not long in calm.
 pub(super) async fn delayed_retry(trial: &Trial, worker: &mut Worker) -> Outcome {
     const EVENT: &str = "the rejected message";
     let mut arguments = OwnedTable::new();

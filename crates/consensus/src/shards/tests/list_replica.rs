@@ -1,4 +1,5 @@
-//! A replica of a shard's state, as a node has one: a task with a channel, a state that is a list, checkpoints in a store.
+//! A replica of a shard's state, as a node has one: a task with a channel, a state that is a list,
+//! checkpoints in a store.
 
 use std::sync::Arc;
 

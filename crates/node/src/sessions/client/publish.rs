@@ -21,12 +21,12 @@ impl Client {
         if !self.routable {
             let since = *self.unroutable_since.get_or_insert_with(Instant::now);
             if since.elapsed() < self.node.settings().unroutable_wait {
-                return Published::Hold;
+                return Published::Later;
             }
             return Published::Unavailable("this node has lost contact with the majority of the cluster and does not route; connect to another node".into());
         }
         if self.node.alarms().alarm() {
-            return Published::Hold;
+            return Published::Later;
         }
         let author = Author {
             user: &self.user,

@@ -3,7 +3,7 @@
 use super::{
     ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, OWN_REQUEST, RETRY_PAUSE, Take, Then,
 };
-use crate::directory::owners::Address;
+use crate::node::directory::owners::Address;
 use crate::node::COMMAND_DEADLINE;
 use crate::sessions::connection::Inbox;
 use crate::wire::{Answer, Ask, Question, Settled, ToOwner, ToSession};

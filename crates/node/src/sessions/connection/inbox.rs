@@ -3,7 +3,7 @@
 //! While the client does not read, deliveries wait here, and nothing else does: a shard's new
 //! leader, an operator and the session's own deadlines wait for the rest of it.
 
-use crate::directory::leaders::Reattaching;
+use crate::node::directory::leaders::Reattaching;
 use crate::node::inquiry::Detail;
 use crate::sessions::registry::Live;
 use crate::sessions::replies::DirectReply;

@@ -1,7 +1,7 @@
 //! Clients of a node in this process that do not read, or go on writing.
 
 use super::*;
-use crate::directory::leaders::{Leader, Reattaching};
+use crate::node::directory::leaders::{KnownLeader, Reattaching};
 use crate::lanes::LaneMessage;
 use crate::testing::{Amqp, method_name, start};
 use tokio::time::timeout;
@@ -47,7 +47,7 @@ async fn a_new_leader_hears_what_a_client_holds_that_does_not_read() {
         let asks = Arc::new(Reattaching {
             node: Arc::downgrade(&node),
             shard,
-            leader: Leader { term, node: me },
+            leader: KnownLeader { term, node: me },
         });
         let told = Arc::downgrade(&asks);
         node.tell_sessions_of_leader(&asks);

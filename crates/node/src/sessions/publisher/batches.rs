@@ -5,7 +5,7 @@
 //! has it already.
 
 use super::{BATCH_BYTES, Publisher, Tag, Target};
-use crate::directory::owners::Address;
+use crate::node::directory::owners::Address;
 use crate::wire::{Batch, Item, Settled, Settlements, ShardBatch, ToOwner};
 use std::collections::BTreeMap;
 use std::time::Duration;

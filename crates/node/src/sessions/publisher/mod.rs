@@ -24,9 +24,9 @@ mod tests;
 pub(crate) use routing::Author;
 pub(crate) use staged::Staged;
 
-use crate::counters::traffic::Passing;
-use crate::directory::owners::Address;
 use crate::node::Node;
+use crate::node::counters::traffic::Passing;
+use crate::node::directory::owners::Address;
 use crate::wire::{Item, Settled, ToOwner};
 use batches::{InFlight, Outgoing, ToShard};
 use routes::{Hop, RouteCache};

@@ -6,7 +6,7 @@ use super::routes::{Hop, Known, RouteCache, Sought};
 use super::{Draft, Hops, Publisher, Tag, Target, copies};
 use crate::access::audit::{self, Who};
 use crate::access::permissions::{Access, Permissions};
-use crate::directory::owners::{Address, Owners, lane_of};
+use crate::node::directory::owners::{Address, Owners, lane_of};
 use crate::sessions::replies;
 use smallvec::SmallVec;
 use tokio::time::Instant;

@@ -1,4 +1,4 @@
-//! What goes on and what waits while a read is under way, and reads that bring nothing.
+//! Work that goes on or waits while a read is under way, and reads that bring nothing.
 
 use super::rig::{GETTER, NODE, QUEUE, Rig, SESSION, prefetch};
 use crate::Fate;

@@ -1,6 +1,6 @@
 //! The HTTP API's questions to a node beyond its table: who owns what, and where a new queue goes.
 
-use crate::directory::owners::Owners;
+use crate::node::directory::owners::Owners;
 use std::sync::Arc;
 use warren_model::command::Place;
 use warren_model::{NodeId, ShardId};

@@ -1,5 +1,5 @@
 //! Ownership by the ring: places of non-replicated queues, and the preferred leaders of shards. A
-//! shard's current leader stands in [`crate::directory::leaders`].
+//! shard's current leader stands in [`crate::node::directory::leaders`].
 
 use std::sync::Arc;
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};

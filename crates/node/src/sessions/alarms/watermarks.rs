@@ -3,10 +3,10 @@
 //! Cost: a change of the bytes in memory is one addition and two loads.
 
 use crate::access::audit::{self, Who};
-use crate::alarms::Alarms;
 use crate::config::Settings;
 use crate::node::Node;
 use crate::node::inquiry::Inquiry;
+use crate::sessions::alarms::Alarms;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;

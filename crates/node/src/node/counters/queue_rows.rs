@@ -3,7 +3,7 @@
 //! The asking node names the form of the rows: none for the first one, which is all that nodes of
 //! releases before level 3 know.
 
-use crate::counters::meter::{MessageStats, rated};
+use crate::node::counters::meter::{MessageStats, rated};
 use bytes::Bytes;
 use rkyv::rancor;
 use rkyv::util::AlignedVec;

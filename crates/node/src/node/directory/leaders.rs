@@ -13,7 +13,7 @@ use warren_model::{NodeId, ShardId};
 
 /// A shard's leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Leader {
+pub(crate) struct KnownLeader {
     pub(crate) term: u64,
     pub(crate) node: NodeId,
 }
@@ -31,19 +31,19 @@ struct Known {
 }
 
 impl Known {
-    fn leader(&self) -> Option<Leader> {
+    fn leader(&self) -> Option<KnownLeader> {
         let term = self.term;
-        self.node.map(|node| Leader { term, node })
+        self.node.map(|node| KnownLeader { term, node })
     }
 }
 
 impl Leaders {
-    pub(crate) fn get(&self, shard: ShardId) -> Option<Leader> {
+    pub(crate) fn get(&self, shard: ShardId) -> Option<KnownLeader> {
         self.0.read().get(usize::from(shard.0))?.leader()
     }
 
     /// Notes a leader; false if a later one is or was known.
-    pub(crate) fn note(&self, shard: ShardId, Leader { term, node }: Leader) -> bool {
+    pub(crate) fn note(&self, shard: ShardId, KnownLeader { term, node }: KnownLeader) -> bool {
         let mut leaders = self.0.write();
         let at = usize::from(shard.0);
         if leaders.len() <= at {
@@ -58,7 +58,7 @@ impl Leaders {
     }
 
     /// This node leads no more: nobody is known to.
-    pub(crate) fn resigned(&self, shard: ShardId, leader: Leader) {
+    pub(crate) fn resigned(&self, shard: ShardId, leader: KnownLeader) {
         if let Some(known) = self.0.write().get_mut(usize::from(shard.0))
             && known.leader() == Some(leader)
         {
@@ -82,7 +82,7 @@ impl Leaders {
 pub(crate) struct Reattaching {
     pub(crate) node: Weak<Node>,
     pub(crate) shard: ShardId,
-    pub(crate) leader: Leader,
+    pub(crate) leader: KnownLeader,
 }
 
 impl Drop for Reattaching {
@@ -100,7 +100,7 @@ impl Drop for Reattaching {
 }
 
 /// A shard has a leader: itself announced it. Tells the sessions.
-pub(crate) fn announced(node: &Arc<Node>, shard: ShardId, leader: Leader) {
+pub(crate) fn announced(node: &Arc<Node>, shard: ShardId, leader: KnownLeader) {
     if !node.leaders().note(shard, leader) {
         return;
     }
@@ -121,7 +121,7 @@ pub(crate) fn announce(node: &Arc<Node>, shard: ShardId, term: u64) {
     announced(
         node,
         shard,
-        Leader {
+        KnownLeader {
             term,
             node: node.id(),
         },
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn later_terms_win_and_only_the_one_who_resigns_goes() {
         let leaders = Leaders::default();
-        let leader = |term, node| Leader {
+        let leader = |term, node| KnownLeader {
             term,
             node: NodeId(node),
         };
@@ -156,10 +156,10 @@ mod tests {
     #[test]
     fn a_leader_that_has_resigned_does_not_follow_an_earlier_one() {
         let (leaders, shard, node) = (Leaders::default(), ShardId(0), NodeId(1));
-        leaders.note(shard, Leader { term: 3, node });
-        leaders.resigned(shard, Leader { term: 3, node });
+        leaders.note(shard, KnownLeader { term: 3, node });
+        leaders.resigned(shard, KnownLeader { term: 3, node });
         let node = NodeId(2);
-        let taken = [2, 4].map(|term| leaders.note(shard, Leader { term, node }));
+        let taken = [2, 4].map(|term| leaders.note(shard, KnownLeader { term, node }));
         assert_eq!(taken, [false, true]);
     }
 }

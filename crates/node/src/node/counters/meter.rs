@@ -49,12 +49,8 @@ pub(crate) fn stats(
 }
 
 pub(crate) fn rated(total: u64, recent: u64, over: Duration) -> Rated {
-    let seconds = over.as_secs_f64();
-    let rate = if seconds > 0.0 {
-        recent as f64 / seconds
-    } else {
-        0.0
-    };
+    // Else the first message of a meter that is 80 ms old would show as 13 a second.
+    let rate = recent as f64 / over.as_secs_f64().max(1.0);
     Rated { total, rate }
 }
 
@@ -139,6 +135,11 @@ mod tests {
             rate: 0.0,
         };
         assert_eq!(meter.stats(at(665))["publish"], idle);
+    }
+
+    #[test]
+    fn a_first_message_is_one_a_second_at_most() {
+        assert_eq!(rated(1, 1, Duration::from_millis(80)).rate, 1.0);
     }
 
     #[test]

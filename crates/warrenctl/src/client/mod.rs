@@ -4,18 +4,23 @@
 //! within [`DEADLINE`], and may take longer for changes, which have [`CHANGE_DEADLINE`]. `--deadline` sets both. The node's own reason for a refusal
 //! (`reason` or `error` in its JSON) is always part of the message.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
-use std::sync::Arc;
+mod refusals;
+mod tls;
+mod url;
+
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use base64::Engine as _;
 use serde_json::Value;
-use ureq::tls::{PemItem, RootCerts, TlsConfig};
 
 use crate::failure::Failure;
 use crate::profile::Target;
+pub use refusals::word;
+use refusals::{letting_in, missing_vhost, permitting, reason};
+use tls::{other_scheme, tls};
+use url::{base_url, with_query};
+pub use url::{exchange_segment, segment};
 
 /// How long a node has to take a connection, and to begin to answer what is only read.
 pub const DEADLINE: Duration = Duration::from_secs(2);
@@ -434,272 +439,7 @@ fn http_and_host(member: &Value) -> Option<(String, &str)> {
     Some((http, host))
 }
 
-/// `address` as scheme, host and port: a bare `host:port` is taken for HTTP.
-fn base_url(address: &str) -> Result<String, Failure> {
-    let trimmed = || address.trim_end_matches('/').to_owned();
-    match address.split_once("://") {
-        None if !address.is_empty() => Ok(format!("http://{}", trimmed())),
-        Some(("http" | "https", rest)) if !rest.is_empty() => Ok(trimmed()),
-        Some(_) | None => Err(Failure::Config(format!(
-            "'{address}' is no HTTP address; use http://HOST:PORT or https://HOST:PORT in --url or WARREN_URL"
-        ))),
-    }
-}
-
-/// The message for when the node speaks TLS and the address does not, or the other way round.
-fn other_scheme(url: &str, error: &ureq::Error) -> Option<String> {
-    use ureq::Error::{Io, Protocol};
-    if let (Io(error), Some(rest)) = (error, url.strip_prefix("https://")) {
-        let inner = error.get_ref()?.downcast_ref::<rustls::Error>()?;
-        return matches!(inner, rustls::Error::InvalidMessage(_)).then(|| {
-            format!("{url} cannot be asked: it speaks HTTP without TLS: try http://{rest}")
-        });
-    }
-    let rest = url.strip_prefix("http://")?;
-    (matches!(error, Protocol(_)) && greets_in_tls(rest))
-        .then(|| format!("{url} cannot be asked: it speaks TLS: try https://{rest}, with --ca"))
-}
-
-/// The first byte of an alert, which is what TLS answers to anything else.
-const TLS_ALERT: u8 = 21;
-
-/// Whether plain HTTP is answered with an alert of TLS there.
-fn greets_in_tls(address: &str) -> bool {
-    let mut first = [0];
-    let asked = TcpStream::connect(address).and_then(|mut stream| {
-        stream.set_read_timeout(Some(MOMENT))?;
-        stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-        stream.read_exact(&mut first)
-    });
-    asked.is_ok() && first == [TLS_ALERT]
-}
-
 fn authorization(user: &str, password: &str) -> String {
     let secret = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
     format!("Basic {secret}")
-}
-
-/// Trust over HTTPS: the CA that the command line names, and nobody else.
-fn tls(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Failure> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
-    let Some(path) = ca else {
-        if url.starts_with("https:") {
-            return Err(Failure::Config(format!(
-                "{url}: name the file with the CA of the nodes' certificates in --ca or WARREN_CA"
-            )));
-        }
-        return Ok(builder.build());
-    };
-    let unusable = |problem: String| {
-        Failure::Config(format!(
-            "the CA in {} cannot be used: {problem}",
-            path.display()
-        ))
-    };
-    let pem = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
-    let mut roots = Vec::new();
-    for item in ureq::tls::parse_pem(&pem) {
-        let item = item.map_err(|error| unusable(error.to_string()))?;
-        let PemItem::Certificate(certificate) = item else {
-            return Err(unusable(
-                "there is something beside certificates in it".into(),
-            ));
-        };
-        roots.push(certificate);
-    }
-    if roots.is_empty() {
-        return Err(unusable("there is no certificate in PEM form in it".into()));
-    }
-    Ok(builder
-        .root_certs(RootCerts::Specific(Arc::new(roots)))
-        .build())
-}
-
-/// An address with its query.
-fn with_query(address: &str, query: &[(&str, &str)]) -> String {
-    let pairs = query
-        .iter()
-        .map(|(name, value)| format!("{}={}", segment(name), segment(value)));
-    let pairs: Vec<String> = pairs.collect();
-    if pairs.is_empty() {
-        address.to_owned()
-    } else {
-        format!("{address}?{}", pairs.join("&"))
-    }
-}
-
-/// The virtual host that a refusal says is not there.
-fn missing_vhost(what: &str) -> Option<&str> {
-    what.strip_prefix("vhost '")?.strip_suffix("' not found")
-}
-
-/// The node's own words for a refusal.
-fn reason(body: &Value) -> Option<String> {
-    let words: Vec<&str> = ["error", "reason"]
-        .iter()
-        .filter_map(|key| body.get(key)?.as_str())
-        .collect();
-    (!words.is_empty()).then(|| words.join(": "))
-}
-
-/// The command that permits what a node has refused for want of a permission: access to a virtual host, or to something in it.
-fn permitting(reason: &str, user: &str) -> Option<String> {
-    let quoted = |after: &str| {
-        let (_, rest) = reason.rsplit_once(after)?;
-        Some(rest.split_once('\'')?.0.to_owned())
-    };
-    // A limit that is reached is told with the same words, and goes on.
-    let is_access =
-        reason.contains("access to ") && reason.ends_with(&format!(" refused for user '{user}'"));
-    let vhost = if is_access {
-        quoted("vhost '")?
-    } else {
-        quoted("not authorised to access virtual host '")?
-    };
-    if reason.contains("access to topic ") {
-        let (user, vhost) = (word(user), word(&vhost));
-        let exchange = word(&quoted("in exchange '")?);
-        return Some(format!(
-            "warrenctl topic-permission set {user} {exchange} --vhost {vhost} --write … --read …"
-        ));
-    }
-    Some(letting_in(user, &vhost))
-}
-
-/// The command that gives a user permissions in a virtual host.
-fn letting_in(user: &str, vhost: &str) -> String {
-    let (user, vhost) = (word(user), word(vhost));
-    format!("warrenctl permission set {user} --vhost {vhost} --configure … --write … --read …")
-}
-
-/// A name as one word of a shell's command line.
-pub fn word(name: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-._/:@%+,".contains(c);
-    if !name.is_empty() && name.chars().all(plain) {
-        name.to_owned()
-    } else {
-        format!("'{}'", name.replace('\'', "'\\''"))
-    }
-}
-
-/// An exchange's name as one segment of a path, where the default exchange, which has none, is called as RabbitMQ's API calls it.
-pub fn exchange_segment(name: &str) -> String {
-    segment(if name.is_empty() { "amq.default" } else { name })
-}
-
-/// `name` as one segment of a path: everything but unreserved characters is percent-encoded, so `/` is `%2F`.
-pub fn segment(name: &str) -> String {
-    use std::fmt::Write as _;
-    let mut encoded = String::with_capacity(name.len());
-    for byte in name.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            // Writing to a string cannot fail.
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_virtual_host_is_one_path_segment() {
-        assert_eq!(segment("/"), "%2F");
-        assert_eq!(segment("a b/ü~.-_"), "a%20b%2F%C3%BC~.-_");
-    }
-
-    #[test]
-    fn addresses_are_taken_with_or_without_scheme() {
-        assert_eq!(
-            base_url("127.0.0.1:15672"),
-            Ok("http://127.0.0.1:15672".to_owned())
-        );
-        assert_eq!(
-            base_url("http://node1:15672/"),
-            Ok("http://node1:15672".to_owned())
-        );
-        assert_eq!(
-            base_url("https://node1:15671"),
-            Ok("https://node1:15671".to_owned())
-        );
-        for bad in ["ftp://node1", "http://", "https://", ""] {
-            assert_eq!(
-                base_url(bad).map_err(|failure| failure.exit_code()),
-                Err(78),
-                "{bad}"
-            );
-        }
-    }
-
-    #[test]
-    fn https_needs_a_ca() {
-        let file = std::path::Path::new("/nonexistent/ca.pem");
-        for (url, ca, usable) in [
-            ("http://n", None, true),
-            ("https://n", None, false),
-            ("https://n", Some(file), false),
-        ] {
-            let code = tls(url, ca)
-                .map(drop)
-                .map_err(|failure| failure.exit_code());
-            assert_eq!(code, if usable { Ok(()) } else { Err(78) }, "{url} {ca:?}");
-        }
-    }
-
-    #[test]
-    fn a_refused_access_is_told_with_the_command_that_permits_it() {
-        let set = |vhost: &str| {
-            Some(format!(
-                "warrenctl permission set al --vhost {vhost} --configure … --write … --read …"
-            ))
-        };
-        let topic = "warrenctl topic-permission set al 't t' --vhost / --write … --read …";
-        for (reason, how) in [
-            (
-                "not_authorised: access to queue 'q' in vhost '/' refused for user 'al'",
-                set("/"),
-            ),
-            (
-                "not_authorised: access to vhost 'a b' refused for user 'al'",
-                set("'a b'"),
-            ),
-            (
-                "not_authorised: User not authorised to access virtual host 'shop'",
-                set("shop"),
-            ),
-            (
-                "access to topic 'k' in exchange 't t' in vhost '/' refused for user 'al'",
-                Some(topic.to_owned()),
-            ),
-            (
-                "access to vhost 'v' refused for user 'al': connection limit (2) is reached",
-                None,
-            ),
-            ("not_authorised: Not administrator user", None),
-            ("not_authorised: Login failed", None),
-        ] {
-            assert_eq!(permitting(reason, "al"), how, "{reason}");
-        }
-    }
-
-    #[test]
-    fn queries_are_encoded() {
-        assert_eq!(with_query("http://n/a", &[]), "http://n/a");
-        assert_eq!(
-            with_query("http://n/a", &[("k", "a b&c"), ("l", "/")]),
-            "http://n/a?k=a%20b%26c&l=%2F"
-        );
-    }
-
-    #[test]
-    fn the_nodes_reason_is_kept() {
-        let body = serde_json::json!({"error": "bad_request", "reason": "no such vhost"});
-        assert_eq!(reason(&body), Some("bad_request: no such vhost".to_owned()));
-        assert_eq!(reason(&serde_json::json!({"status": "failed"})), None);
-    }
 }

@@ -4,7 +4,7 @@
 //! group's leader alone counts them: the sum over the cluster is right, whichever node leads.
 //! Cost: a lock for each of these; nothing a message.
 
-use crate::counters::meter::{MessageStats, Meter, rated};
+use crate::node::counters::meter::{MessageStats, Meter, rated};
 use parking_lot::Mutex;
 use std::ops::Sub;
 use tokio::time::Instant;

@@ -4,8 +4,8 @@
 //! to, not with those that it passes after that. An exchange's counts end with it: a new one of the same name begins anew.
 //! Cost: two additions a message; a lock for each exchange and turn; a few hundred bytes for each exchange that was ever published to.
 
-use crate::counters::intake::Intake;
-use crate::counters::meter::{MessageStats, Meter, rated};
+use crate::node::counters::intake::Intake;
+use crate::node::counters::meter::{MessageStats, Meter, rated};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{AddAssign, Bound, Sub};

@@ -1,0 +1,335 @@
+//! Reads records, and refuses bytes that [`super::encode`] does not write.
+
+use std::borrow::Cow;
+use warren_model::command::{
+    ApplyTo, ParameterKey, PasswordHashing, Permission, Place, Policy, TopicPermission, User,
+    UserLimit, VhostDetails, VhostLimit,
+};
+use warren_model::{Incarnation, Level, NodeId, QueueId, SessionId, ShardId};
+
+use super::{BadTable, BindingKey, QueueValue, Record, VERSION, kind};
+use crate::limits::Limits;
+use crate::members::{NodeRecord, Placed};
+
+impl<'a> Record<'a> {
+    /// Reads a record; what it says of others is not checked here.
+    pub fn decode(key: &'a [u8], value: &'a [u8]) -> Result<Self, BadTable> {
+        let damaged = |what| BadTable::Damaged {
+            key: key.escape_ascii().to_string(),
+            what,
+        };
+        match value.first() {
+            None => return Err(damaged("it has no value")),
+            Some(&VERSION) => {}
+            Some(&version) => {
+                return Err(BadTable::Version {
+                    key: key.escape_ascii().to_string(),
+                    version,
+                });
+            }
+        }
+        let (mut k, mut v) = (Reader(key), Reader(&value[1..]));
+        let record = read(&mut k, &mut v)
+            .ok_or_else(|| damaged("it is cut short or holds an unknown code"))?;
+        if !k.0.is_empty() || !v.0.is_empty() {
+            return Err(damaged("something follows its end"));
+        }
+        Ok(record)
+    }
+}
+
+fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
+    let record = match k.u8()? {
+        kind::CLUSTER => Record::Cluster {
+            id: u128::from_be_bytes(v.array()?),
+            shards: v.u16()?,
+        },
+        kind::EPOCH => Record::Epoch(v.u64()?),
+        kind::LEVEL => Record::Level(Level(v.u8()?)),
+        kind::NODE => Record::Node(read_node(NodeId(k.u64()?), v)?),
+        kind::SHARD => Record::Shard(ShardId(k.u16()?), NodeId(v.u64()?)),
+        kind::PLACEMENT => {
+            let mut nodes = || {
+                (0..v.u16()?)
+                    .map(|_| v.u64().map(NodeId))
+                    .collect::<Option<_>>()
+            };
+            let (founders, replicas) = (nodes()?, nodes()?);
+            Record::Placement(ShardId(k.u16()?), Placed { founders, replicas })
+        }
+        kind::DRAINING => Record::Draining(NodeId(k.u64()?)),
+        kind::USER => Record::User(read_user(k.text()?.into_owned(), v)?),
+        kind::VHOST => Record::Vhost(k.text()?.into_owned()),
+        kind::PERMISSION => Record::Permission(Permission {
+            user: k.text()?.into_owned(),
+            vhost: k.text()?.into_owned(),
+            configure: v.sized_text()?,
+            write: v.sized_text()?,
+            read: v.sized_text()?,
+        }),
+        kind::EXCHANGE => {
+            let (vhost, name) = (k.text()?, k.text()?.into_owned());
+            let flags = v.flags()?;
+            let kind = std::str::from_utf8(v.sized()?).ok()?;
+            Record::Exchange {
+                vhost,
+                name,
+                kind,
+                durable: flags[0],
+                auto_delete: flags[1],
+                internal: flags[2],
+                arguments: v.rest(),
+            }
+        }
+        kind::QUEUE => Record::Queue {
+            vhost: k.text()?,
+            name: k.text()?.into_owned(),
+            queue: read_queue(v)?,
+        },
+        kind::BINDING => Record::Binding(BindingKey {
+            vhost: k.text()?,
+            source: k.text()?,
+            to_exchange: k.bool()?,
+            destination: k.text()?,
+            key: k.name()?,
+            arguments: k.name()?,
+        }),
+        kind::POLICY => Record::Policy(read_policy(k, v)?),
+        kind::TOPIC_PERMISSION => Record::TopicPermission(TopicPermission {
+            user: k.text()?.into_owned(),
+            vhost: k.text()?.into_owned(),
+            exchange: k.text()?.into_owned(),
+            write: v.sized_text()?,
+            read: v.sized_text()?,
+        }),
+        kind::VHOST_LIMITS => Record::VhostLimits(
+            k.text()?.into_owned(),
+            read_limits(v, |code| match code {
+                1 => Some(VhostLimit::MaxConnections),
+                2 => Some(VhostLimit::MaxQueues),
+                _ => None,
+            })?,
+        ),
+        kind::USER_LIMITS => Record::UserLimits(
+            k.text()?.into_owned(),
+            read_limits(v, |code| match code {
+                1 => Some(UserLimit::MaxConnections),
+                2 => Some(UserLimit::MaxChannels),
+                _ => None,
+            })?,
+        ),
+        kind::VHOST_DETAILS => Record::VhostDetails(k.text()?.into_owned(), read_vhost_details(v)?),
+        kind::PARAMETER => {
+            let parameter = ParameterKey {
+                vhost: k.text()?.into_owned(),
+                component: k.text()?.into_owned(),
+                name: k.text()?.into_owned(),
+            };
+            Record::Parameter(parameter, v.sized_text()?)
+        }
+        kind::GLOBAL => Record::Global {
+            name: k.text()?.into_owned(),
+            value: v.sized_text()?,
+        },
+        _ => return None,
+    };
+    Some(record)
+}
+
+fn read_node(id: NodeId, v: &mut Reader<'_>) -> Option<NodeRecord> {
+    Some(NodeRecord {
+        id,
+        up: v.bool()?,
+        incarnation: Incarnation(v.u64()?),
+        name: v.sized_text()?,
+        address: v.sized_text()?,
+        amqp: v.sized_text()?,
+        http: v.sized_text()?,
+    })
+}
+
+fn read_policy(k: &mut Reader<'_>, v: &mut Reader<'_>) -> Option<Policy> {
+    let (vhost, operator) = (k.text()?.into_owned(), k.bool()?);
+    let name = k.text()?.into_owned();
+    let apply_to = match v.u8()? {
+        0 => ApplyTo::All,
+        1 => ApplyTo::Exchanges,
+        2 => ApplyTo::Queues,
+        3 => ApplyTo::ClassicQueues,
+        4 => ApplyTo::QuorumQueues,
+        5 => ApplyTo::Streams,
+        _ => return None,
+    };
+    Some(Policy {
+        vhost,
+        operator,
+        name,
+        apply_to,
+        priority: i64::from_be_bytes(v.array()?),
+        pattern: v.sized_text()?,
+        definition: v.rest().to_vec(),
+    })
+}
+
+/// Limits in the order of their codes, at least one.
+fn read_limits<L: Ord + Copy>(
+    v: &mut Reader<'_>,
+    limit: impl Fn(u8) -> Option<L>,
+) -> Option<Limits<L>> {
+    let mut limits = Limits::new();
+    let mut last = 0;
+    while !v.0.is_empty() {
+        let code = v.u8()?;
+        if code <= last {
+            return None;
+        }
+        last = code;
+        limits.insert(limit(code)?, i64::from_be_bytes(v.array()?));
+    }
+    (!limits.is_empty()).then_some(limits)
+}
+
+fn read_vhost_details(v: &mut Reader<'_>) -> Option<VhostDetails> {
+    let (default, description) = (v.sized_text()?, v.sized_text()?);
+    let mut tags = Vec::new();
+    while !v.0.is_empty() {
+        tags.push(v.sized_text()?);
+    }
+    Some(VhostDetails {
+        description,
+        tags,
+        default_queue_type: (!default.is_empty()).then_some(default),
+    })
+}
+
+fn read_user(name: String, v: &mut Reader<'_>) -> Option<User> {
+    let hashing = match v.u8()? {
+        1 => PasswordHashing::SaltedSha256,
+        2 => PasswordHashing::SaltedSha512,
+        3 => PasswordHashing::Argon2id,
+        _ => return None,
+    };
+    let password_hash = v.sized()?.to_vec();
+    let mut tags = Vec::new();
+    while !v.0.is_empty() {
+        tags.push(v.sized_text()?);
+    }
+    Some(User {
+        name,
+        password_hash,
+        hashing,
+        tags,
+    })
+}
+
+fn read_queue<'a>(v: &mut Reader<'a>) -> Option<QueueValue<'a>> {
+    let [durable, auto_delete, exclusive] = v.flags()?;
+    let id = QueueId(v.u64()?);
+    let place = match v.u8()? {
+        0 => Place::Shard(ShardId(v.u16()?)),
+        1 => Place::Node(NodeId(v.u64()?), Incarnation(v.u64()?)),
+        _ => return None,
+    };
+    let exclusive = match exclusive {
+        false => None,
+        true => Some(SessionId {
+            node: NodeId(v.u64()?),
+            incarnation: Incarnation(v.u64()?),
+            number: v.u64()?,
+        }),
+    };
+    Some(QueueValue {
+        id,
+        place,
+        durable,
+        auto_delete,
+        exclusive,
+        arguments: v.rest(),
+    })
+}
+
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (head, rest) = self.0.split_first_chunk::<N>()?;
+        self.0 = rest;
+        Some(*head)
+    }
+
+    fn u8(&mut self) -> Option<u8> {
+        self.array::<1>().map(|[byte]| byte)
+    }
+
+    fn u16(&mut self) -> Option<u16> {
+        self.array().map(u16::from_be_bytes)
+    }
+
+    fn u64(&mut self) -> Option<u64> {
+        self.array().map(u64::from_be_bytes)
+    }
+
+    fn bool(&mut self) -> Option<bool> {
+        match self.u8()? {
+            0 => Some(false),
+            1 => Some(true),
+            _ => None,
+        }
+    }
+
+    /// Three flags in one octet, lowest bit first.
+    fn flags(&mut self) -> Option<[bool; 3]> {
+        let flags = self.u8()?;
+        (flags < 8).then_some([flags & 1 != 0, flags & 2 != 0, flags & 4 != 0])
+    }
+
+    fn rest(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.0)
+    }
+
+    fn sized(&mut self) -> Option<&'a [u8]> {
+        let len = u32::from_be_bytes(self.array()?) as usize;
+        let (bytes, rest) = self.0.split_at_checked(len)?;
+        self.0 = rest;
+        Some(bytes)
+    }
+
+    fn sized_text(&mut self) -> Option<String> {
+        String::from_utf8(self.sized()?.to_vec()).ok()
+    }
+
+    /// A name of a key, up to its end mark.
+    fn name(&mut self) -> Option<Cow<'a, [u8]>> {
+        let bytes = self.0;
+        let first = bytes.iter().position(|byte| *byte == 0)?;
+        if *bytes.get(first + 1)? == 0 {
+            self.0 = &bytes[first + 2..];
+            return Some(Cow::Borrowed(&bytes[..first]));
+        }
+        let mut name = Vec::new();
+        let mut at = 0;
+        loop {
+            match (*bytes.get(at)?, bytes.get(at + 1)) {
+                (0, Some(0)) => break,
+                (0, Some(0xff)) => {
+                    name.push(0);
+                    at += 2;
+                }
+                (0, _) => return None,
+                (byte, _) => {
+                    name.push(byte);
+                    at += 1;
+                }
+            }
+        }
+        self.0 = &bytes[at + 2..];
+        Some(Cow::Owned(name))
+    }
+
+    fn text(&mut self) -> Option<Cow<'a, str>> {
+        match self.name()? {
+            Cow::Borrowed(bytes) => std::str::from_utf8(bytes).ok().map(Cow::Borrowed),
+            Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
+        }
+    }
+}

@@ -1,0 +1,326 @@
+//! The key and the value of each kind of record.
+
+use warren_model::command::{
+    ApplyTo, ParameterKey, PasswordHashing, Permission, Place, Policy, TopicPermission, User,
+    UserLimit, VhostDetails, VhostLimit,
+};
+use warren_model::{Level, NodeId, ShardId};
+
+use super::{BindingKey, QueueValue, VERSION, kind};
+use crate::limits::Limits;
+use crate::members::{NodeRecord, Placed};
+
+pub(crate) fn cluster_key() -> Vec<u8> {
+    vec![kind::CLUSTER]
+}
+
+pub(crate) fn cluster_value(id: u128, shards: u16) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    out.extend_from_slice(&id.to_be_bytes());
+    out.extend_from_slice(&shards.to_be_bytes());
+    out
+}
+
+pub(crate) fn epoch_key() -> Vec<u8> {
+    vec![kind::EPOCH]
+}
+
+pub(crate) fn epoch_value(epoch: u64) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    out.extend_from_slice(&epoch.to_be_bytes());
+    out
+}
+
+pub(crate) fn level_key() -> Vec<u8> {
+    vec![kind::LEVEL]
+}
+
+pub(crate) fn level_value(level: Level) -> Vec<u8> {
+    vec![VERSION, level.0]
+}
+
+pub(crate) fn node_key(node: NodeId) -> Vec<u8> {
+    let mut out = vec![kind::NODE];
+    out.extend_from_slice(&node.0.to_be_bytes());
+    out
+}
+
+pub(crate) fn node_value(node: &NodeRecord) -> Vec<u8> {
+    let mut out = vec![VERSION, u8::from(node.up)];
+    out.extend_from_slice(&node.incarnation.0.to_be_bytes());
+    for text in [&node.name, &node.address, &node.amqp, &node.http] {
+        put_sized(&mut out, text.as_bytes());
+    }
+    out
+}
+
+pub(crate) fn shard_key(shard: ShardId) -> Vec<u8> {
+    let mut out = vec![kind::SHARD];
+    out.extend_from_slice(&shard.0.to_be_bytes());
+    out
+}
+
+pub(crate) fn shard_value(node: NodeId) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    out.extend_from_slice(&node.0.to_be_bytes());
+    out
+}
+
+pub(crate) fn placement_key(shard: ShardId) -> Vec<u8> {
+    let mut out = vec![kind::PLACEMENT];
+    out.extend_from_slice(&shard.0.to_be_bytes());
+    out
+}
+
+pub(crate) fn placement_value(placed: &Placed) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    for nodes in [&placed.founders, &placed.replicas] {
+        out.extend_from_slice(&(nodes.len() as u16).to_be_bytes());
+        for node in nodes {
+            out.extend_from_slice(&node.0.to_be_bytes());
+        }
+    }
+    out
+}
+
+pub(crate) fn draining_key(node: NodeId) -> Vec<u8> {
+    let mut out = vec![kind::DRAINING];
+    out.extend_from_slice(&node.0.to_be_bytes());
+    out
+}
+
+pub(crate) fn draining_value() -> Vec<u8> {
+    vec![VERSION]
+}
+
+pub(crate) fn user_key(name: &str) -> Vec<u8> {
+    key(kind::USER, &[name])
+}
+
+pub(crate) fn user_value(user: &User) -> Vec<u8> {
+    let hashing = match user.hashing {
+        PasswordHashing::SaltedSha256 => 1,
+        PasswordHashing::SaltedSha512 => 2,
+        PasswordHashing::Argon2id => 3,
+    };
+    let mut out = vec![VERSION, hashing];
+    put_sized(&mut out, &user.password_hash);
+    for tag in &user.tags {
+        put_sized(&mut out, tag.as_bytes());
+    }
+    out
+}
+
+pub(crate) fn vhost_key(name: &str) -> Vec<u8> {
+    key(kind::VHOST, &[name])
+}
+
+pub(crate) fn vhost_value() -> Vec<u8> {
+    vec![VERSION]
+}
+
+pub(crate) fn permission_key(user: &str, vhost: &str) -> Vec<u8> {
+    key(kind::PERMISSION, &[user, vhost])
+}
+
+pub(crate) fn permission_value(permission: &Permission) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    for pattern in [&permission.configure, &permission.write, &permission.read] {
+        put_sized(&mut out, pattern.as_bytes());
+    }
+    out
+}
+
+pub(crate) fn exchange_key(vhost: &str, name: &str) -> Vec<u8> {
+    key(kind::EXCHANGE, &[vhost, name])
+}
+
+pub(crate) fn exchange_value(
+    type_name: &str,
+    durable: bool,
+    auto_delete: bool,
+    internal: bool,
+    arguments: &[u8],
+) -> Vec<u8> {
+    let flags = u8::from(durable) | u8::from(auto_delete) << 1 | u8::from(internal) << 2;
+    let mut out = vec![VERSION, flags];
+    put_sized(&mut out, type_name.as_bytes());
+    out.extend_from_slice(arguments);
+    out
+}
+
+pub(crate) fn queue_key(vhost: &str, name: &str) -> Vec<u8> {
+    key(kind::QUEUE, &[vhost, name])
+}
+
+pub(crate) fn queue_value(queue: &QueueValue<'_>) -> Vec<u8> {
+    let flags = u8::from(queue.durable)
+        | u8::from(queue.auto_delete) << 1
+        | u8::from(queue.exclusive.is_some()) << 2;
+    let mut out = vec![VERSION, flags];
+    out.extend_from_slice(&queue.id.0.to_be_bytes());
+    match queue.place {
+        Place::Shard(shard) => {
+            out.push(0);
+            out.extend_from_slice(&shard.0.to_be_bytes());
+        }
+        Place::Node(node, incarnation) => {
+            out.push(1);
+            out.extend_from_slice(&node.0.to_be_bytes());
+            out.extend_from_slice(&incarnation.0.to_be_bytes());
+        }
+    }
+    if let Some(session) = queue.exclusive {
+        out.extend_from_slice(&session.node.0.to_be_bytes());
+        out.extend_from_slice(&session.incarnation.0.to_be_bytes());
+        out.extend_from_slice(&session.number.to_be_bytes());
+    }
+    out.extend_from_slice(queue.arguments);
+    out
+}
+
+pub(crate) fn binding_key(binding: &BindingKey<'_>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(
+        12 + binding.vhost.len()
+            + binding.source.len()
+            + binding.destination.len()
+            + binding.key.len()
+            + binding.arguments.len(),
+    );
+    out.push(kind::BINDING);
+    put_name(&mut out, binding.vhost.as_bytes());
+    put_name(&mut out, binding.source.as_bytes());
+    out.push(u8::from(binding.to_exchange));
+    put_name(&mut out, binding.destination.as_bytes());
+    put_name(&mut out, &binding.key);
+    put_name(&mut out, &binding.arguments);
+    out
+}
+
+pub(crate) fn binding_value() -> Vec<u8> {
+    vec![VERSION]
+}
+
+pub(crate) fn policy_key(vhost: &str, operator: bool, name: &str) -> Vec<u8> {
+    let mut out = key(kind::POLICY, &[vhost]);
+    out.push(u8::from(operator));
+    put_name(&mut out, name.as_bytes());
+    out
+}
+
+pub(crate) fn policy_value(policy: &Policy) -> Vec<u8> {
+    let apply_to = match policy.apply_to {
+        ApplyTo::All => 0,
+        ApplyTo::Exchanges => 1,
+        ApplyTo::Queues => 2,
+        ApplyTo::ClassicQueues => 3,
+        ApplyTo::QuorumQueues => 4,
+        ApplyTo::Streams => 5,
+    };
+    let mut out = vec![VERSION, apply_to];
+    out.extend_from_slice(&policy.priority.to_be_bytes());
+    put_sized(&mut out, policy.pattern.as_bytes());
+    out.extend_from_slice(&policy.definition);
+    out
+}
+
+pub(crate) fn topic_permission_key(user: &str, vhost: &str, exchange: &str) -> Vec<u8> {
+    key(kind::TOPIC_PERMISSION, &[user, vhost, exchange])
+}
+
+pub(crate) fn topic_permission_value(permission: &TopicPermission) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    for pattern in [&permission.write, &permission.read] {
+        put_sized(&mut out, pattern.as_bytes());
+    }
+    out
+}
+
+pub(crate) fn global_key(name: &str) -> Vec<u8> {
+    key(kind::GLOBAL, &[name])
+}
+
+pub(crate) fn global_value(value: &str) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    put_sized(&mut out, value.as_bytes());
+    out
+}
+
+pub(crate) fn vhost_limits_key(vhost: &str) -> Vec<u8> {
+    key(kind::VHOST_LIMITS, &[vhost])
+}
+
+pub(crate) fn vhost_limits_value(limits: &Limits<VhostLimit>) -> Vec<u8> {
+    limits_value(limits, |limit| match limit {
+        VhostLimit::MaxConnections => 1,
+        VhostLimit::MaxQueues => 2,
+    })
+}
+
+pub(crate) fn user_limits_key(user: &str) -> Vec<u8> {
+    key(kind::USER_LIMITS, &[user])
+}
+
+pub(crate) fn user_limits_value(limits: &Limits<UserLimit>) -> Vec<u8> {
+    limits_value(limits, |limit| match limit {
+        UserLimit::MaxConnections => 1,
+        UserLimit::MaxChannels => 2,
+    })
+}
+
+pub(crate) fn parameter_key(parameter: &ParameterKey) -> Vec<u8> {
+    let ParameterKey {
+        vhost,
+        component,
+        name,
+    } = parameter;
+    key(kind::PARAMETER, &[vhost, component, name])
+}
+
+pub(crate) fn vhost_details_key(vhost: &str) -> Vec<u8> {
+    key(kind::VHOST_DETAILS, &[vhost])
+}
+
+pub(crate) fn vhost_details_value(details: &VhostDetails) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    // No type has an empty name.
+    let default = details.default_queue_type.as_deref().unwrap_or_default();
+    put_sized(&mut out, default.as_bytes());
+    put_sized(&mut out, details.description.as_bytes());
+    for tag in &details.tags {
+        put_sized(&mut out, tag.as_bytes());
+    }
+    out
+}
+
+fn limits_value<L: Copy>(limits: &Limits<L>, code: impl Fn(L) -> u8) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    for (limit, value) in limits {
+        out.push(code(*limit));
+        out.extend_from_slice(&value.to_be_bytes());
+    }
+    out
+}
+
+fn key(kind: u8, names: &[&str]) -> Vec<u8> {
+    let mut out = vec![kind];
+    for name in names {
+        put_name(&mut out, name.as_bytes());
+    }
+    out
+}
+
+fn put_name(out: &mut Vec<u8>, name: &[u8]) {
+    for byte in name {
+        out.push(*byte);
+        if *byte == 0 {
+            out.push(0xff);
+        }
+    }
+    out.extend_from_slice(&[0, 0]);
+}
+
+fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
+    out.extend_from_slice(bytes);
+}

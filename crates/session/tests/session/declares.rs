@@ -1,0 +1,476 @@
+//! Declarations: names, and answers about things that are there.
+
+use crate::peer::{M, Peer, queue_ref, short};
+use crate::pipeline::{bind, declare, declare_ok};
+use warren_model::Command;
+use warren_model::command::{Binding, DeclareQueue, Destination};
+use warren_protocol as wire;
+use warren_protocol::{Method, QueueBind, QueueDeclare};
+use warren_session::{Reply, Request};
+
+#[test]
+fn an_empty_name_is_the_last_declared_queue() {
+    let bound = |peer: &mut Peer| -> (Destination, Vec<u8>) {
+        let (_, _, request) = peer.host.asked.back().unwrap();
+        let Request::Propose(
+            Command::Bind(Binding {
+                destination, key, ..
+            })
+            | Command::Unbind(Binding {
+                destination, key, ..
+            }),
+        ) = request
+        else {
+            panic!("{request:?}")
+        };
+        let found = (destination.clone(), key.clone());
+        peer.answer_all();
+        found
+    };
+    let queue = |name: &str| Destination::Queue(name.into());
+    let mut peer = Peer::open();
+    peer.method(1, declare("a"));
+    peer.answer_all();
+    for (name, key, expected) in [
+        ("", "", ("a", "a")),
+        ("", "k2", ("a", "k2")),
+        ("q1", "", ("q1", "")),
+    ] {
+        peer.method(1, bind(name, key));
+        assert_eq!(bound(&mut peer), (queue(expected.0), expected.1.into()));
+        peer.method(
+            1,
+            wire::QueueUnbind {
+                queue: short(name),
+                exchange: short("x1"),
+                routing_key: short(key),
+                ..Default::default()
+            },
+        );
+        assert_eq!(bound(&mut peer), (queue(expected.0), expected.1.into()));
+    }
+    // A passive declare counts; so does a server-made name.
+    peer.method(
+        1,
+        QueueDeclare {
+            passive: true,
+            ..declare("q2")
+        },
+    );
+    peer.answer_all();
+    peer.method(1, bind("", ""));
+    assert_eq!(bound(&mut peer), (queue("q2"), b"q2".to_vec()));
+    peer.session.out().clear();
+    peer.method(1, declare(""));
+    let Request::Propose(Command::DeclareQueue(DeclareQueue {
+        name,
+        server_named: true,
+        ..
+    })) = &peer.host.asked[0].2
+    else {
+        panic!()
+    };
+    let name = name.clone();
+    assert!(name.starts_with("amq.gen-") && name.len() == 30, "{name}");
+    peer.answer_all();
+    peer.expect(&[M(1, declare_ok(&name, 0, 0))]);
+    peer.method(1, bind("", "k"));
+    assert_eq!(bound(&mut peer).0, queue(&name));
+    peer.session.out().clear();
+    peer.open_channel(2);
+    peer.method(2, bind("", ""));
+    peer.expect_channel_close(2, 404, "NOT_FOUND - no previously declared queue", (50, 20));
+}
+
+#[test]
+fn a_declare_renews_a_queue_that_expires_or_makes_it_anew() {
+    let mut peer = Peer::open();
+    peer.host.queues_expire = true;
+    let deleted = || Reply::Refused(warren_model::Refusal::deleted_meanwhile());
+    for (no_wait, name, id) in [(true, "q2", 2), (false, "q1", 1)] {
+        peer.method(
+            1,
+            QueueDeclare {
+                no_wait,
+                ..declare(name)
+            },
+        );
+        assert_eq!(peer.host.asked[0].2, Request::Count(queue_ref(id)));
+        peer.answer(deleted());
+        assert!(matches!(peer.host.asked[0].2, Request::Propose(_)));
+        peer.answer_all();
+    }
+    peer.expect(&[M(1, declare_ok("q1", 0, 0))]);
+    peer.method(
+        1,
+        QueueDeclare {
+            passive: true,
+            no_wait: true,
+            ..declare("q1")
+        },
+    );
+    peer.answer(deleted());
+    let text = "NOT_FOUND - the queue was deleted meanwhile";
+    peer.expect_channel_close(1, 404, text, (50, 10));
+}
+
+#[test]
+fn declares_of_what_is_there() {
+    let mut peer = Peer::open();
+    for (declare, request) in [
+        (
+            QueueDeclare {
+                passive: true,
+                ..declare("q1")
+            },
+            Some(Request::Count(queue_ref(1))),
+        ),
+        (declare("q2"), Some(Request::Count(queue_ref(2)))),
+        (
+            QueueDeclare {
+                passive: true,
+                no_wait: true,
+                ..declare("q1")
+            },
+            None,
+        ),
+        (
+            QueueDeclare {
+                no_wait: true,
+                ..declare("q1")
+            },
+            None,
+        ),
+    ] {
+        peer.method(1, declare);
+        assert_eq!(peer.host.asked.front().map(|(_, _, r)| r), request.as_ref());
+        peer.answer_all();
+        let name = String::from_utf8(declare.queue.as_bytes().to_vec()).unwrap();
+        peer.expect(
+            if request.is_some() {
+                vec![M(1, declare_ok(&name, 3, 2))]
+            } else {
+                vec![]
+            }
+            .as_slice(),
+        );
+    }
+    peer.method(
+        1,
+        wire::ExchangeDeclare {
+            exchange: short("x1"),
+            kind: short("direct"),
+            passive: true,
+            ..Default::default()
+        },
+    );
+    peer.method(
+        1,
+        wire::ExchangeDeclare {
+            exchange: short("x1"),
+            kind: short("direct"),
+            no_wait: true,
+            ..Default::default()
+        },
+    );
+    peer.method(
+        1,
+        wire::QueueDelete {
+            queue: short("none"),
+            ..Default::default()
+        },
+    );
+    peer.method(
+        1,
+        wire::QueueDelete {
+            queue: short("q1"),
+            if_unused: true,
+            ..Default::default()
+        },
+    );
+    peer.answer_all();
+    peer.method(
+        1,
+        wire::QueuePurge {
+            queue: short("q1"),
+            no_wait: true,
+        },
+    );
+    peer.answer_all();
+    peer.expect(&[
+        M(1, Method::ExchangeDeclareOk),
+        M(1, wire::QueueDeleteOk { message_count: 0 }.into()),
+        M(1, wire::QueueDeleteOk { message_count: 4 }.into()),
+    ]);
+    peer.host.locked.insert("mine".into());
+    let missing = "NOT_FOUND - no queue 'none' in vhost '/'";
+    let locked =
+        "RESOURCE_LOCKED - cannot obtain exclusive access to locked queue 'mine' in vhost '/'";
+    let reserved = "ACCESS_REFUSED - queue name 'amq.no' contains reserved prefix 'amq.*'";
+    let default = "ACCESS_REFUSED - operation not permitted on the default exchange";
+    for (method, code, text) in [
+        (
+            Method::from(QueueDeclare {
+                passive: true,
+                no_wait: true,
+                ..declare("none")
+            }),
+            404,
+            missing,
+        ),
+        (
+            QueueDeclare {
+                passive: true,
+                ..declare("mine")
+            }
+            .into(),
+            405,
+            locked,
+        ),
+        // A user who may do nothing with a name does not learn that there is no such queue.
+        (
+            QueueDeclare {
+                passive: true,
+                ..declare("secret")
+            }
+            .into(),
+            403,
+            "ACCESS_REFUSED - access to queue 'secret' in vhost '/' refused for user 'guest'",
+        ),
+        (
+            wire::QueueDelete {
+                queue: short("mine"),
+                ..Default::default()
+            }
+            .into(),
+            405,
+            locked,
+        ),
+        (
+            wire::QueuePurge {
+                queue: short("none"),
+                no_wait: true,
+            }
+            .into(),
+            404,
+            missing,
+        ),
+        (declare("amq.no").into(), 403, reserved),
+        (
+            wire::ExchangeDeclare {
+                kind: short("direct"),
+                ..Default::default()
+            }
+            .into(),
+            403,
+            default,
+        ),
+        (
+            QueueBind {
+                queue: short("q1"),
+                ..Default::default()
+            }
+            .into(),
+            403,
+            default,
+        ),
+        (
+            wire::ExchangeDeclare {
+                exchange: short("no"),
+                passive: true,
+                ..Default::default()
+            }
+            .into(),
+            404,
+            "NOT_FOUND - no exchange 'no' in vhost '/'",
+        ),
+    ] {
+        peer.method(1, method);
+        peer.expect_channel_close(1, code, text, method.class_method());
+        peer.method(1, Method::ChannelCloseOk);
+        peer.open_channel(1);
+    }
+    assert!(peer.host.asked.is_empty());
+}
+
+#[test]
+fn what_other_nodes_may_not_know_yet_is_not_told() {
+    let mut peer = Peer::open();
+    peer.host.is_ahead = true;
+    peer.host.exchanges.insert("there".into());
+    peer.host.queues.insert("there".into(), queue_ref(7));
+    let is_barrier = |command: &Command| *command == Command::Barrier;
+    let cases: [(Method<'_>, Method<'_>); 3] = [
+        (
+            wire::QueueDelete {
+                queue: short("none"),
+                ..Default::default()
+            }
+            .into(),
+            wire::QueueDeleteOk { message_count: 0 }.into(),
+        ),
+        (
+            wire::ExchangeDeclare {
+                exchange: short("there"),
+                passive: true,
+                ..Default::default()
+            }
+            .into(),
+            Method::ExchangeDeclareOk,
+        ),
+        (
+            QueueDeclare {
+                queue: short("there"),
+                passive: true,
+                ..Default::default()
+            }
+            .into(),
+            wire::QueueDeclareOk {
+                queue: short("there"),
+                message_count: 3,
+                consumer_count: 2,
+            }
+            .into(),
+        ),
+    ];
+    for (method, ok) in cases {
+        peer.method(1, method);
+        peer.expect(&[]);
+        let asked = peer.host.asked.front().map(|(_, _, request)| request);
+        assert!(
+            matches!(asked, Some(Request::Propose(command)) if is_barrier(command)),
+            "{asked:?}"
+        );
+        peer.answer_all();
+        peer.expect(&[M(1, ok)]);
+    }
+}
+
+/// So that it may be declared again either way.
+#[test]
+fn an_exclusive_queue_is_not_durable_whatever_is_asked_for() {
+    for (durable, exclusive, expected) in [
+        (true, true, false),
+        (false, true, false),
+        (true, false, true),
+    ] {
+        let mut peer = Peer::open();
+        peer.method(
+            1,
+            QueueDeclare {
+                durable,
+                exclusive,
+                ..declare("new")
+            },
+        );
+        let Some((_, _, Request::Propose(Command::DeclareQueue(declared)))) =
+            peer.host.asked.front()
+        else {
+            panic!("the queue is declared");
+        };
+        assert_eq!(
+            (declared.durable, declared.exclusive),
+            (expected, exclusive)
+        );
+    }
+}
+
+/// Carriage returns and line feeds are dropped where names are declared, bound or deleted, and nowhere else.
+#[test]
+fn line_breaks_in_names_are_dropped_as_in_rabbitmq() {
+    let mut peer = Peer::open();
+    let exchange = |name| wire::ExchangeDeclare {
+        exchange: short(name),
+        kind: short("direct"),
+        ..Default::default()
+    };
+    let asked = |peer: &mut Peer, method: Method<'_>| {
+        peer.method(1, method);
+        let (_, _, request) = peer.host.asked.front().unwrap().clone();
+        peer.answer_all();
+        peer.session.out().clear();
+        request
+    };
+    let Request::Propose(Command::DeclareExchange(declared)) =
+        asked(&mut peer, exchange("\nn\r\nx\r").into())
+    else {
+        panic!("the exchange is declared");
+    };
+    assert_eq!(declared.name, "nx");
+    let Request::Propose(Command::DeclareQueue(declared)) =
+        asked(&mut peer, declare("n\nq").into())
+    else {
+        panic!("the queue is declared");
+    };
+    assert_eq!(
+        (declared.name.as_str(), declared.server_named),
+        ("nq", false)
+    );
+    let Request::Propose(Command::DeclareQueue(declared)) =
+        asked(&mut peer, declare("\r\n").into())
+    else {
+        panic!("the queue is declared");
+    };
+    assert!(declared.name.starts_with("amq.gen-") && declared.server_named);
+    let bound = wire::QueueBind {
+        exchange: short("x\r1"),
+        ..bind("q\n1", "k\n")
+    };
+    let Request::Propose(Command::Bind(binding)) = asked(&mut peer, bound.into()) else {
+        panic!("the queue is bound");
+    };
+    assert_eq!(
+        (binding.source.as_str(), binding.destination, &*binding.key),
+        ("x1", Destination::Queue("q1".into()), &b"k\n"[..])
+    );
+    let bound = wire::ExchangeBind {
+        source: short("x\r1"),
+        destination: short("x\n1"),
+        ..Default::default()
+    };
+    let Request::Propose(Command::Bind(binding)) = asked(&mut peer, bound.into()) else {
+        panic!("the exchange is bound");
+    };
+    assert_eq!(
+        (binding.source.as_str(), binding.destination),
+        ("x1", Destination::Exchange("x1".into()))
+    );
+    let passive = QueueDeclare {
+        passive: true,
+        ..declare("q\r\n1")
+    };
+    assert_eq!(
+        asked(&mut peer, passive.into()),
+        Request::Count(queue_ref(1))
+    );
+    let deleted = wire::ExchangeDelete {
+        exchange: short("x\n1"),
+        ..Default::default()
+    };
+    assert!(matches!(
+        asked(&mut peer, deleted.into()),
+        Request::Propose(Command::DeleteExchange { name, .. }) if name == "x1"
+    ));
+    let deleted = wire::QueueDelete {
+        queue: short("q\n1"),
+        ..Default::default()
+    };
+    assert!(matches!(
+        asked(&mut peer, deleted.into()),
+        Request::Delete { name, .. } if name == "q1"
+    ));
+    peer.method(
+        1,
+        wire::ExchangeDeclare {
+            passive: true,
+            ..exchange("x\n1")
+        },
+    );
+    peer.expect(&[M(1, Method::ExchangeDeclareOk)]);
+    let purge = wire::QueuePurge {
+        queue: short("q\n1"),
+        no_wait: false,
+    };
+    peer.method(1, purge);
+    peer.expect_channel_close(1, 404, "NOT_FOUND - no queue 'q\n1' in vhost '/'", (50, 30));
+}

@@ -1,0 +1,351 @@
+//! A host that keeps what its session has asked and told it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, Place};
+use warren_model::{
+    Incarnation, NodeId, Outcome, QueueId, QueueRef, Refusal, SessionId, Settlement, ShardId,
+};
+use warren_session::{Check, Host, Publish, Published, Request};
+
+/// Something that the host was told or asked.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Call {
+    Publish {
+        channel: u16,
+        sequence: Option<u64>,
+        exchange: Vec<u8>,
+        key: Vec<u8>,
+        properties: Vec<u8>,
+        body: Vec<u8>,
+    },
+    Request(u16, Request),
+    Settle(u32, u64, Settlement),
+    Credit(u32, u32),
+    Grant(u32, u32),
+    ByLeave(u32, bool),
+    Release(u32),
+    /// Channel and body.
+    Stage(u16, Vec<u8>),
+    RollBack(u16),
+}
+
+/// Queues and exchanges are what the test puts there; `amq.*` names are reserved. The outcome of a
+/// publish goes by its exchange's name.
+#[derive(Default)]
+pub struct FakeHost {
+    pub calls: Vec<Call>,
+    /// Requests without an answer: channel, id, request.
+    pub asked: VecDeque<(u16, u64, Request)>,
+    pub queues: BTreeMap<String, QueueRef>,
+    pub locked: BTreeSet<String>,
+    pub exchanges: BTreeSet<String>,
+    pub bindings: Vec<Binding>,
+    /// Publishes taken or refused so far.
+    pub offered: usize,
+    /// Publishes (counted as above) that are held at their first offer.
+    pub hold_once: BTreeSet<usize>,
+    /// Every publish is held.
+    pub hold: bool,
+    /// How often a publish was held.
+    pub held: usize,
+    /// Fences wait for the test to answer them, like other requests.
+    pub hold_fences: bool,
+    /// No more channels than these may be open.
+    pub channels_max: Option<usize>,
+    uniques: u32,
+    /// There is no memory for publishes that arrive in pieces.
+    pub is_full: bool,
+    /// All queues have `x-expires`.
+    pub queues_expire: bool,
+    /// The user may publish as others.
+    pub impersonates: bool,
+    /// Other nodes may lack what this one knows of exchanges and queues.
+    pub is_ahead: bool,
+    /// Consumers whose queues the user may no longer read.
+    pub barred: Vec<u32>,
+}
+
+impl FakeHost {
+    /// The outcome of a publish to this exchange.
+    fn route(exchange: &[u8]) -> Published {
+        match exchange {
+            b"fan" => Published::Routed(2),
+            b"void" => Published::Unroutable,
+            b"missing" => {
+                Published::Refused(Refusal::not_found("no exchange 'missing' in vhost '/'"))
+            }
+            b"internal" => Published::Refused(Refusal::access_refused(
+                "cannot publish to internal exchange 'internal' in vhost '/'",
+            )),
+            b"down" => Published::Unavailable("no routing now".into()),
+            _ => Published::Routed(1),
+        }
+    }
+}
+
+pub fn queue_ref(id: u64) -> QueueRef {
+    QueueRef {
+        id: QueueId(id),
+        place: Place::Shard(ShardId(id as u16)),
+    }
+}
+
+pub fn session_id() -> SessionId {
+    SessionId {
+        node: NodeId(7),
+        incarnation: Incarnation(1),
+        number: 9,
+    }
+}
+
+impl Host for FakeHost {
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
+    fn session(&self) -> SessionId {
+        session_id()
+    }
+
+    fn unique(&mut self) -> String {
+        self.uniques += 1;
+        format!("{:022}", self.uniques)
+    }
+
+    fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Option<Result<(), String>> {
+        match (user, password) {
+            (b"slow", _) => None,
+            (b"guest", b"secret") => Some(Ok(())),
+            _ => Some(Err("wrong password".into())),
+        }
+    }
+
+    fn admit(&mut self, user: &str) -> Result<(), String> {
+        if user == "CN=known" {
+            Ok(())
+        } else {
+            Err(format!("there is no user '{user}'"))
+        }
+    }
+
+    fn open_vhost(&mut self, user: &str, vhost: &str) -> Result<(), Refusal> {
+        match vhost {
+            "/" => Ok(()),
+            "forbidden" => Err(Refusal::access_refused(format!(
+                "access to vhost 'forbidden' refused for user '{user}'"
+            ))),
+            _ => Err(Refusal::not_found(format!("vhost {vhost} not found"))),
+        }
+    }
+
+    fn open_channel(&mut self, open: usize) -> Result<(), Refusal> {
+        match self.channels_max {
+            Some(most) if open >= most => {
+                Err(Refusal::new(530, format!("{open} channels are open")))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn may_look_up(&mut self) -> Result<bool, Refusal> {
+        Ok(true)
+    }
+
+    fn check_exchange(&self, command: &DeclareExchange) -> Check {
+        if command.name.is_empty() {
+            return Check::Refused(Refusal::access_refused(
+                "operation not permitted on the default exchange",
+            ));
+        }
+        if self.exchanges.contains(&command.name) {
+            Check::Equivalent(Outcome::Done)
+        } else {
+            Check::New
+        }
+    }
+
+    fn find_exchange(&self, name: &str) -> Result<(), Refusal> {
+        if self.exchanges.contains(name) {
+            Ok(())
+        } else {
+            Err(Refusal::not_found(format!(
+                "no exchange '{name}' in vhost '/'"
+            )))
+        }
+    }
+
+    fn check_queue(&self, command: &DeclareQueue) -> Check {
+        if command.name.starts_with("amq.") && !command.server_named {
+            return Check::Refused(Refusal::access_refused(format!(
+                "queue name '{}' contains reserved prefix 'amq.*'",
+                command.name
+            )));
+        }
+        match self.queues.get(&command.name) {
+            Some(queue) => Check::Equivalent(Outcome::Queue {
+                id: queue.id,
+                place: queue.place,
+                created: false,
+            }),
+            None => Check::New,
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        !self.is_full
+    }
+
+    fn may_know(&self, queue: &str) -> Result<(), Refusal> {
+        self.may_configure(queue)
+    }
+
+    fn may_read(&self, queue: &str) -> Result<(), Refusal> {
+        self.may_configure(queue)
+    }
+
+    fn may_configure(&self, queue: &str) -> Result<(), Refusal> {
+        if queue.starts_with("secret") {
+            return Err(Refusal::access_refused(format!(
+                "access to queue '{queue}' in vhost '/' refused for user 'guest'"
+            )));
+        }
+        Ok(())
+    }
+
+    fn check_consumer(&self, queue: &str, arguments: &[u8]) -> Result<(), Refusal> {
+        if arguments.is_empty() {
+            return Ok(());
+        }
+        Err(Refusal::precondition_failed(format!(
+            "invalid arg for {queue}"
+        )))
+    }
+
+    fn find_queue(&self, name: &str) -> Result<QueueRef, Refusal> {
+        if self.locked.contains(name) {
+            return Err(Refusal::resource_locked(format!(
+                "cannot obtain exclusive access to locked queue '{name}' in vhost '/'"
+            )));
+        }
+        self.queues
+            .get(name)
+            .copied()
+            .ok_or_else(|| Refusal::not_found(format!("no queue '{name}' in vhost '/'")))
+    }
+
+    fn is_locked_elsewhere(&self, _: &str) -> bool {
+        false
+    }
+
+    fn may_expire(&self, _: &str) -> bool {
+        self.queues_expire
+    }
+
+    fn is_exchange_known_everywhere(&self, _: &str) -> bool {
+        !self.is_ahead
+    }
+
+    fn is_queue_known_everywhere(&self, _: &str) -> bool {
+        !self.is_ahead
+    }
+
+    fn check_bind(&self, command: &Binding) -> Check {
+        if command.source.is_empty() {
+            return Check::Refused(Refusal::access_refused(
+                "operation not permitted on the default exchange",
+            ));
+        }
+        if let Destination::Queue(name) = &command.destination
+            && !self.queues.contains_key(name)
+        {
+            return Check::Refused(Refusal::not_found(format!(
+                "no queue '{name}' in vhost '/'"
+            )));
+        }
+        if self.bindings.contains(command) {
+            Check::Equivalent(Outcome::Done)
+        } else {
+            Check::New
+        }
+    }
+
+    fn check_unbind(&self, command: &Binding) -> Check {
+        if self.bindings.contains(command) {
+            Check::New
+        } else {
+            Check::Equivalent(Outcome::Done)
+        }
+    }
+
+    fn choose_place(&mut self, name: &str, _: bool, _: bool) -> Place {
+        self.uniques += 1;
+        Place::Shard(ShardId((name.len() + self.uniques as usize) as u16))
+    }
+
+    fn may_impersonate(&self) -> bool {
+        self.impersonates
+    }
+
+    fn publish(&mut self, p: &Publish<'_>) -> Published {
+        if self.hold || self.hold_once.remove(&self.offered) {
+            self.held += 1;
+            return Published::Later;
+        }
+        self.offered += 1;
+        self.calls.push(Call::Publish {
+            channel: p.channel,
+            sequence: p.sequence,
+            exchange: p.exchange.to_vec(),
+            key: p.routing_key.to_vec(),
+            properties: p.properties.to_vec(),
+            body: p.body.to_vec(),
+        });
+        Self::route(p.exchange)
+    }
+
+    fn stage(&mut self, p: &Publish<'_>) -> Published {
+        if self.hold {
+            return Published::Later;
+        }
+        self.calls.push(Call::Stage(p.channel, p.body.to_vec()));
+        Self::route(p.exchange)
+    }
+
+    fn roll_back(&mut self, channel: u16) {
+        self.calls.push(Call::RollBack(channel));
+    }
+
+    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal> {
+        Ok(format!("amq.rabbitmq.reply-to.{consumer}"))
+    }
+
+    fn review_access(&self) -> Result<Vec<u32>, Refusal> {
+        Ok(self.barred.clone())
+    }
+
+    fn request(&mut self, channel: u16, id: u64, request: Request) {
+        self.calls.push(Call::Request(channel, request.clone()));
+        self.asked.push_back((channel, id, request));
+    }
+
+    fn settle(&mut self, consumer: u32, position: u64, settlement: Settlement) {
+        self.calls
+            .push(Call::Settle(consumer, position, settlement));
+    }
+
+    fn credit(&mut self, consumer: u32, bytes: u32) {
+        self.calls.push(Call::Credit(consumer, bytes));
+    }
+
+    fn grant(&mut self, consumer: u32, count: u32) {
+        self.calls.push(Call::Grant(consumer, count));
+    }
+
+    fn set_by_leave(&mut self, consumer: u32, by_leave: bool) {
+        self.calls.push(Call::ByLeave(consumer, by_leave));
+    }
+
+    fn release(&mut self, consumer: u32) {
+        self.calls.push(Call::Release(consumer));
+    }
+}

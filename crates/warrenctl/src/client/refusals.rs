@@ -1,0 +1,105 @@
+//! A node's reason for a refusal, and the command that would lift it.
+
+use serde_json::Value;
+
+/// The virtual host that a refusal says is not there.
+pub(super) fn missing_vhost(what: &str) -> Option<&str> {
+    what.strip_prefix("vhost '")?.strip_suffix("' not found")
+}
+
+/// The node's own words for a refusal.
+pub(super) fn reason(body: &Value) -> Option<String> {
+    let words: Vec<&str> = ["error", "reason"]
+        .iter()
+        .filter_map(|key| body.get(key)?.as_str())
+        .collect();
+    (!words.is_empty()).then(|| words.join(": "))
+}
+
+/// The command that permits what a node has refused for want of a permission: access to a virtual host, or to something in it.
+pub(super) fn permitting(reason: &str, user: &str) -> Option<String> {
+    let quoted = |after: &str| {
+        let (_, rest) = reason.rsplit_once(after)?;
+        Some(rest.split_once('\'')?.0.to_owned())
+    };
+    // A limit that is reached is told with the same words, and goes on.
+    let is_access =
+        reason.contains("access to ") && reason.ends_with(&format!(" refused for user '{user}'"));
+    let vhost = if is_access {
+        quoted("vhost '")?
+    } else {
+        quoted("not authorised to access virtual host '")?
+    };
+    if reason.contains("access to topic ") {
+        let (user, vhost) = (word(user), word(&vhost));
+        let exchange = word(&quoted("in exchange '")?);
+        return Some(format!(
+            "warrenctl topic-permission set {user} {exchange} --vhost {vhost} --write … --read …"
+        ));
+    }
+    Some(letting_in(user, &vhost))
+}
+
+/// The command that gives a user permissions in a virtual host.
+pub(super) fn letting_in(user: &str, vhost: &str) -> String {
+    let (user, vhost) = (word(user), word(vhost));
+    format!("warrenctl permission set {user} --vhost {vhost} --configure … --write … --read …")
+}
+
+/// A name as one word of a shell's command line.
+pub fn word(name: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-._/:@%+,".contains(c);
+    if !name.is_empty() && name.chars().all(plain) {
+        name.to_owned()
+    } else {
+        format!("'{}'", name.replace('\'', "'\\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_access_is_told_with_the_command_that_permits_it() {
+        let set = |vhost: &str| {
+            Some(format!(
+                "warrenctl permission set al --vhost {vhost} --configure … --write … --read …"
+            ))
+        };
+        let topic = "warrenctl topic-permission set al 't t' --vhost / --write … --read …";
+        for (reason, how) in [
+            (
+                "not_authorised: access to queue 'q' in vhost '/' refused for user 'al'",
+                set("/"),
+            ),
+            (
+                "not_authorised: access to vhost 'a b' refused for user 'al'",
+                set("'a b'"),
+            ),
+            (
+                "not_authorised: User not authorised to access virtual host 'shop'",
+                set("shop"),
+            ),
+            (
+                "access to topic 'k' in exchange 't t' in vhost '/' refused for user 'al'",
+                Some(topic.to_owned()),
+            ),
+            (
+                "access to vhost 'v' refused for user 'al': connection limit (2) is reached",
+                None,
+            ),
+            ("not_authorised: Not administrator user", None),
+            ("not_authorised: Login failed", None),
+        ] {
+            assert_eq!(permitting(reason, "al"), how, "{reason}");
+        }
+    }
+
+    #[test]
+    fn the_nodes_reason_is_kept() {
+        let body = serde_json::json!({"error": "bad_request", "reason": "no such vhost"});
+        assert_eq!(reason(&body), Some("bad_request: no such vhost".to_owned()));
+        assert_eq!(reason(&serde_json::json!({"status": "failed"})), None);
+    }
+}
