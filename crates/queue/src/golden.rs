@@ -90,18 +90,25 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+fn to_owner(call: ToOwner) -> Vec<u8> {
+    rkyv::to_bytes::<Error>(&call).unwrap().to_vec()
+}
+
+fn to_session(event: ToSession) -> Vec<u8> {
+    rkyv::to_bytes::<Error>(&event).unwrap().to_vec()
+}
+
+fn ask(ask: Ask) -> Vec<u8> {
+    to_owner(ToOwner::Ask(Question {
+        session: SESSION,
+        id: 5,
+        queue: QUEUE,
+        ask,
+    }))
+}
+
 fn calls() -> Vec<(&'static str, Vec<u8>)> {
     let (session, queue, consumer) = (SESSION, QUEUE, 4);
-    let to_owner = |call: ToOwner| rkyv::to_bytes::<Error>(&call).unwrap().to_vec();
-    let to_session = |event: ToSession| rkyv::to_bytes::<Error>(&event).unwrap().to_vec();
-    let ask = |ask| {
-        to_owner(ToOwner::Ask(Question {
-            session,
-            id: 5,
-            queue,
-            ask,
-        }))
-    };
     let batch = ShardBatch {
         shard: ShardId(6),
         session,
@@ -186,6 +193,177 @@ fn calls() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+/// The other variants of calls and events, as short as they can be made.
+fn further_calls() -> Vec<(&'static str, Vec<u8>)> {
+    let (session, queue, consumer) = (SESSION, QUEUE, 4);
+    let to_consumer = |call| {
+        let consumer = ConsumerId { session, number: 4 };
+        to_owner(ToOwner::Consumer(ConsumerCall {
+            consumer,
+            queue,
+            call,
+        }))
+    };
+    let operate = |operation: Operation| ask(Ask::Operate(operation.into()));
+    let answer = |answer| to_session(ToSession::Answer { id: 5, answer });
+    let publish = Batch {
+        session,
+        number: 5,
+        items: vec![Item {
+            queue,
+            offset: 8,
+            len: 9,
+        }],
+        block: Bytes::new(),
+    };
+    let settled = |settlement| Settled {
+        queue,
+        consumer,
+        position: 10,
+        settlement,
+    };
+    let settle = Settlements {
+        session,
+        items: vec![settled(Settlement::Accept), settled(Settlement::Requeue)],
+    };
+    let subscription = Subscription {
+        no_ack: false,
+        exclusive: true,
+        prefetch: 8,
+        by_leave: false,
+    };
+    let delivery = DeliveryItem {
+        position: 10,
+        consumer,
+        block: 0,
+        offset: 8,
+        len: 9,
+        redelivered: false,
+    };
+    let deliveries = Deliveries {
+        term: 2,
+        items: vec![delivery],
+        blocks: Vec::new(),
+    };
+    let cursor = Cursor {
+        rank: -1,
+        due_ms: 9,
+        position: 10,
+    };
+    let found = Found {
+        cursor,
+        redelivered: true,
+        age_ms: 8,
+        reason: Some(Reason::Expired),
+        record: vec![6],
+    };
+    vec![
+        ("publish-1", to_owner(ToOwner::Publish(publish))),
+        ("settle-1", to_owner(ToOwner::Settle(settle))),
+        ("session-gone-1", to_owner(ToOwner::SessionGone(session))),
+        ("credit-1", to_consumer(Call::Credit(8))),
+        ("grant-1", to_consumer(Call::Grant(8))),
+        ("by-leave-1", to_consumer(Call::ByLeave(true))),
+        ("release-1", to_consumer(Call::Release)),
+        ("count-1", ask(Ask::Count)),
+        (
+            "consume-1",
+            ask(Ask::Consume {
+                consumer,
+                subscription,
+                tag: vec![6],
+            }),
+        ),
+        ("cancel-1", ask(Ask::Cancel { consumer })),
+        (
+            "get-1",
+            ask(Ask::Get {
+                consumer,
+                no_ack: true,
+            }),
+        ),
+        ("purge-1", ask(Ask::Purge)),
+        (
+            "delete-1",
+            ask(Ask::Delete {
+                if_unused: true,
+                if_empty: false,
+                user: "u".into(),
+                peer: "p".into(),
+            }),
+        ),
+        (
+            "deliveries-1",
+            to_session(ToSession::Deliveries(deliveries)),
+        ),
+        (
+            "published-1",
+            to_session(ToSession::Published {
+                shard: Some(ShardId(6)),
+                number: 5,
+                refused: vec![8],
+            }),
+        ),
+        ("ask-leave-1", to_session(ToSession::AskLeave { consumer })),
+        (
+            "give-back-1",
+            to_session(ToSession::GiveBack {
+                consumer,
+                unused: 8,
+            }),
+        ),
+        ("done-1", answer(Answer::Done)),
+        (
+            "counts-1",
+            answer(Answer::Counts {
+                messages: 8,
+                consumers: 9,
+            }),
+        ),
+        ("counted-1", answer(Answer::Counted(8))),
+        ("empty-1", answer(Answer::Empty)),
+        (
+            "refused-1",
+            answer(Answer::Refused {
+                code: 404,
+                text: "t".into(),
+            }),
+        ),
+        ("not-here-1", answer(Answer::NotHere)),
+        ("attached-1", answer(Answer::Attached { lost: vec![10] })),
+        (
+            "activity-3",
+            to_session(ToSession::Activity {
+                consumer,
+                active: true,
+            }),
+        ),
+        ("pause-3", operate(Operation::Pause(true))),
+        (
+            "look-3",
+            operate(Operation::Look {
+                shelf: Shelf::Ready,
+                behind: Some(cursor),
+                before: 8,
+                count: 6,
+            }),
+        ),
+        (
+            "unpark-3",
+            operate(Operation::Unpark {
+                positions: vec![10],
+            }),
+        ),
+        (
+            "found-3",
+            answer(Answer::Found {
+                messages: vec![found],
+                next: 11,
+            }),
+        ),
+    ]
+}
+
 #[test]
 fn forms_keep_their_bytes() {
     let hex = |bytes: Vec<u8>| {
@@ -194,7 +372,10 @@ fn forms_keep_their_bytes() {
             .map(|byte| format!("{byte:02x}"))
             .collect::<String>()
     };
-    let forms = stored_forms().into_iter().chain(calls());
+    let forms = stored_forms()
+        .into_iter()
+        .chain(calls())
+        .chain(further_calls());
     let now: String = forms
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();
