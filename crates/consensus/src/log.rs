@@ -10,6 +10,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -80,6 +81,8 @@ pub(crate) struct Log {
     read_bytes_max: usize,
     gate: Option<Arc<dyn Gate>>,
     following: Arc<Following>,
+    /// The store's entries up to this index are known to be durable.
+    synced: Arc<AtomicU64>,
 }
 
 impl Log {
@@ -92,6 +95,7 @@ impl Log {
             read_bytes_max: 4 << 20,
             gate: None,
             following,
+            synced: Arc::default(),
         }
     }
 
@@ -109,6 +113,7 @@ impl Log {
             read_bytes_max: 256 << 10,
             gate: Some(gate),
             following,
+            synced: Arc::default(),
         };
         if let Some(through) = log.number(CLEARED)? {
             log.finish_clearing(through).await?;
@@ -281,6 +286,15 @@ impl Log {
             index: self.base + entry.log_id.index + 1,
             bytes: encode_entry(&entry)?,
         })
+    }
+
+    /// Waits until the entries up to this one, which were appended, are durable.
+    pub(crate) async fn sync_through(&self, index: u64) -> io::Result<()> {
+        if self.synced.load(Ordering::Acquire) > self.base + index {
+            return Ok(());
+        }
+        self.durable(|done| self.store.append(self.group, Vec::new(), done))
+            .await
     }
 
     /// Runs a writing call and waits until it is durable.
@@ -461,11 +475,14 @@ impl RaftLogStorage<Types> for Log {
             callback.io_completed(Ok(()));
             return Ok(());
         }
-        self.store.append(
-            self.group,
-            entries,
-            Box::new(move |result| callback.io_completed(result.map_err(io::Error::other))),
-        );
+        let (synced, last) = (self.synced.clone(), entries.last().map_or(0, |e| e.index));
+        let done = move |result: Result<(), StorageError>| {
+            if result.is_ok() {
+                synced.fetch_max(last, Ordering::AcqRel);
+            }
+            callback.io_completed(result.map_err(io::Error::other));
+        };
+        self.store.append(self.group, entries, Box::new(done));
         Ok(())
     }
 
@@ -475,7 +492,9 @@ impl RaftLogStorage<Types> for Log {
         }
         let last_kept = self.base + last_kept.map_or(0, |id| id.index + 1);
         self.durable(|done| self.store.truncate_after(self.group, last_kept, done))
-            .await
+            .await?;
+        self.synced.fetch_min(last_kept, Ordering::AcqRel);
+        Ok(())
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
@@ -494,7 +513,6 @@ impl RaftLogStorage<Types> for Log {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::Duration;
 
     use warren_storage::Storage;

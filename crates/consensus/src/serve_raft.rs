@@ -76,7 +76,7 @@ pub(crate) async fn append<M: RaftStateMachine<Types>>(
             Ok(AppendEntriesResponse::HigherVote(vote)) => Reply::HigherVote(vote.into()),
             Err(error) => Reply::Failed(error.to_string()),
         },
-        () = following.tell(leader, previous), if is_beat => Reply::Appended,
+        () = following.tell(leader, previous), if is_beat && !warren_model::planted!(HeartbeatsBehindDisk) => Reply::Appended,
     }
 }
 

@@ -79,6 +79,10 @@ bugs! {
     ConsumersUnranked "consumers-unranked" "consumers take turns whatever their priorities",
     TimeoutsIgnored "timeouts-ignored" "a consumer does not time out",
     RetriesAtOnce "retries-at-once" "a message that came back does not pause",
+    CheckpointBeforeSync "checkpoint-before-sync" "a checkpoint points into entries that are not on its node's disk yet",
+    OlderCopyTrusted "older-copy-trusted" "a node takes part with an older copy of its data",
+    HeartbeatsBehindDisk "heartbeats-behind-disk" "a follower answers a heartbeat only after its syncs",
+    LostNodesNotAwaited "lost-nodes-not-awaited" "the messages of a consumer whose node is lost are ready at once",
     RollbackIgnored "rollback-ignored" "publishes that were rolled back go with the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",
 }

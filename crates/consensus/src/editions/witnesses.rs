@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use warren_model::Incarnation;
+use warren_model::{Incarnation, planted};
 
 /// An edition of a node's data: which start of the node has written it, and a count.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -126,7 +126,7 @@ impl Witnesses {
 
     /// `patience` is what those that are missing get once a majority has been heard.
     pub(crate) fn judge(&mut self, now: Instant, patience: Duration) -> Verdict {
-        if self.later.is_some() {
+        if self.later.is_some() && !planted!(OlderCopyTrusted) {
             return Verdict::Older;
         }
         if self.others.keys().all(|name| self.has_heard(name)) {

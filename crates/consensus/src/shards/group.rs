@@ -152,7 +152,7 @@ impl Group {
                 .await
                 .map_err(|e| malformed(e.to_string()))?;
         }
-        let machine = ShardMachine::new(Arc::clone(&feed));
+        let machine = ShardMachine::new(Arc::clone(&feed), log.clone());
         let running = machine.running();
         let network = Network {
             wire,

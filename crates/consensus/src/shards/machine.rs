@@ -2,6 +2,9 @@
 //!
 //! The replica's state is durable as of its last checkpoint, and that is openraft's snapshot: it is in place, and what is sent to
 //! another node is a view of the newest state. A restart begins at the checkpoint; the log replays what follows.
+//!
+//! Invariant: a checkpoint begins only when the entries that it covers are durable here. The state
+//! points into them, and they may be committed by the other replicas' disks alone.
 
 use std::io;
 use std::sync::Arc;
@@ -13,12 +16,13 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::type_config::alias::CommittedLeaderIdOf;
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
-use warren_model::NodeId;
+use warren_model::{NodeId, planted};
 use warren_storage::StorageError;
 
 use super::replica::Committed;
 use super::replica_feed::ReplicaFeed;
 use crate::entry::{Applied, Malformed};
+use crate::log::Log;
 use crate::machine::SnapshotData;
 use crate::raft::{EntryPayload, LogId, Member, SnapshotMeta, StoredMembership, Types};
 
@@ -31,14 +35,16 @@ type TypedSnapshot = Snapshot<CommittedLeaderIdOf<Types>, NodeId, Member, Snapsh
 #[derive(Clone)]
 pub(crate) struct ShardMachine {
     feed: Arc<ReplicaFeed>,
+    log: Log,
     /// Nothing is sent while openraft is built: a snapshot is only asked for by its position then.
     running: Arc<AtomicBool>,
 }
 
 impl ShardMachine {
-    pub(crate) fn new(feed: Arc<ReplicaFeed>) -> Self {
+    pub(crate) fn new(feed: Arc<ReplicaFeed>, log: Log) -> Self {
         Self {
             feed,
+            log,
             running: Arc::default(),
         }
     }
@@ -46,6 +52,16 @@ impl ShardMachine {
     /// To be set when openraft is built.
     pub(crate) fn running(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.running)
+    }
+
+    /// Nothing is applied meanwhile: openraft calls its state machine one call at a time.
+    async fn begin_checkpoint(&self) -> Begun {
+        if let (Some(applied), _) = self.feed.progress()
+            && !planted!(CheckpointBeforeSync)
+        {
+            self.log.sync_through(applied).await?;
+        }
+        self.feed.checkpoint().map_err(Malformed::io)
     }
 }
 
@@ -115,7 +131,7 @@ impl RaftStateMachine<Types> for ShardMachine {
     async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
         CheckpointBuilder {
             feed: Arc::clone(&self.feed),
-            begun: Some(Mutex::new(self.feed.checkpoint())),
+            begun: Some(Mutex::new(self.begin_checkpoint().await)),
         }
     }
 
@@ -157,7 +173,7 @@ impl RaftStateMachine<Types> for ShardMachine {
     }
 }
 
-type Begun = Result<(SnapshotMeta, BoxFuture<'static, Result<(), StorageError>>), Malformed>;
+type Begun = io::Result<(SnapshotMeta, BoxFuture<'static, Result<(), StorageError>>)>;
 
 /// Waits for a checkpoint that has begun.
 pub(crate) struct CheckpointBuilder {
@@ -173,7 +189,7 @@ impl RaftSnapshotBuilder<Types> for CheckpointBuilder {
         let Some(begun) = self.begun.take() else {
             return Err(Malformed::new("checkpoint", "it was taken twice").io());
         };
-        let (meta, durable) = begun.into_inner().map_err(Malformed::io)?;
+        let (meta, durable) = begun.into_inner()?;
         durable.await.map_err(io::Error::other)?;
         self.feed.checkpointed(meta.last_log_id);
         Ok(Snapshot {

@@ -100,3 +100,24 @@ async fn a_release_that_frees_no_entry_still_takes_a_checkpoint() {
         .await;
     }
 }
+
+/// The others' disks commit an entry, and the leader applies it before its own disk has it.
+#[tokio::test(start_paused = true)]
+async fn a_checkpoint_waits_for_the_entries_that_it_covers() {
+    let sync = Duration::from_millis(150);
+    let world = founded(Duration::ZERO).await;
+    let (leader, term) = world.leader().await;
+    world.nodes[&leader].disk.set_sync_delay(sync);
+    let (proposed, before) = (Instant::now(), world.seen(leader).last);
+    assert!(world.at(leader).propose(SHARD, term, bytes("slow")));
+    let applied = || Some(world.seen(leader).last).filter(|last| *last > before);
+    let last = eventually("it is applied", applied).await;
+    assert!(proposed.elapsed() < sync / 2);
+    world.at(leader).release(SHARD, 1);
+    eventually("the state is stored", || {
+        let status = world.at(leader).status(SHARD).unwrap();
+        (status.checkpointed >= last).then_some(())
+    })
+    .await;
+    assert!(proposed.elapsed() >= sync, "{:?}", proposed.elapsed());
+}
