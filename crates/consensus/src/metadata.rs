@@ -410,6 +410,14 @@ impl Metadata {
         self.core.editions.accept_loss().await
     }
 
+    /// See [`Editions::take_back`].
+    ///
+    /// # Errors
+    /// When that cannot be stored.
+    pub async fn take_back_editions(&self) -> Result<(), StorageError> {
+        self.core.editions.take_back().await
+    }
+
     /// Whether to be linked with a peer: one of another cluster is refused.
     pub fn admit(&self, peer: &Hello) -> Result<(), String> {
         self.core.admit(peer)

@@ -12,7 +12,7 @@
 //!   lease and proposes nothing. After that, each other node's requests wait for its word, as long
 //!   as the link has not brought it.
 //! - If one knows a later edition, this node takes part in nothing until its owner has done
-//!   something about it.
+//!   something about it. The one that knows serves none of its requests, which may be on their way.
 //!
 //! One case is not noticed: a copy that lacks only the last half second before the node's end, as
 //! one that is written somewhere else with a delay may.
@@ -91,6 +91,8 @@ struct Peer {
     /// It knows what editions are.
     speaks: bool,
     heard: bool,
+    /// Its data is older than this node knows it to have been.
+    is_older: bool,
 }
 
 /// The use that this node may make of its data.
@@ -172,6 +174,20 @@ impl Editions {
         Ok(Some(later.start()))
     }
 
+    /// If this node has taken part before its data turned out to be older: takes back the editions
+    /// that it has counted since its start. They are later than what the others knew, so its next
+    /// start would pass for the newest, beside a node with another history.
+    ///
+    /// # Errors
+    /// When that cannot be stored.
+    pub async fn take_back(&self) -> Result<(), StorageError> {
+        let written = {
+            let state = self.inner.state.lock();
+            self.put(state.encode(state.witnesses.found()))
+        };
+        written.await
+    }
+
     pub(crate) fn trust(&self) {
         self.inner.unwitnessed.store(true, Ordering::Release);
         self.inner.standing.send_replace(Standing::TakesPart);
@@ -240,6 +256,7 @@ impl Editions {
             name: peer.name.clone(),
             speaks,
             heard: false,
+            is_older: false,
         };
         self.inner.state.lock().linked.insert(peer.node, linked);
         if !speaks {
@@ -268,7 +285,9 @@ impl Editions {
         let peer = state.linked.get(&to).filter(|peer| peer.speaks)?;
         // Before its first word it is told only what it may know already: else that would be about
         // this start, and be taken for one about an earlier one.
-        let own = if state.witnesses.has_heard(&peer.name) {
+        // Older data has nothing newer to tell.
+        let is_older = matches!(self.standing(), Standing::Older { .. });
+        let own = if state.witnesses.has_heard(&peer.name) && !is_older {
             state.own
         } else {
             state.witnesses.found()
@@ -285,9 +304,13 @@ impl Editions {
         let has_news = {
             let mut state = self.inner.state.lock();
             let known = state.known.entry(from).or_default();
+            let is_older = Edition(own) < *known;
             if *known < Edition(own) {
                 *known = Edition(own);
                 self.inner.written.heard();
+            }
+            if let Some(peer) = state.linked.get_mut(&from).filter(|peer| !peer.heard) {
+                peer.is_older = is_older;
             }
             let name = state.linked.get(&from).map(|peer| &peer.name);
             let is_first = name.is_some_and(|name| !state.witnesses.has_heard(name));
@@ -340,9 +363,12 @@ impl Editions {
         }
     }
 
-    /// Serves requests of those whose word has come.
+    /// Serves requests of those whose word has come, unless their data is older than it was.
     fn let_in(&self, state: &State) {
-        let heard = state.linked.iter().filter(|(_, peer)| peer.heard);
+        let heard = state
+            .linked
+            .iter()
+            .filter(|(_, peer)| peer.heard && !peer.is_older);
         heard.for_each(|(node, _)| self.inner.gate.open(*node));
     }
 
@@ -367,17 +393,21 @@ impl Editions {
         }
         while self.standing() == Standing::TakesPart {
             let promises = self.inner.written.wait().await;
-            let (next, record) = {
+            let (next, written) = {
                 let mut state = self.inner.state.lock();
+                // Under the lock, so that nothing is written behind `take_back`.
+                if self.standing() != Standing::TakesPart {
+                    return;
+                }
                 state.known.retain(|node, _| keeps(*node));
                 let next = if promises {
                     state.own.max(Edition::before(state.start)).next()
                 } else {
                     state.own
                 };
-                (next, state.encode(next))
+                (next, self.put(state.encode(next)))
             };
-            if let Err(error) = self.put(record).await {
+            if let Err(error) = written.await {
                 // No more promises are given either.
                 return tracing::debug!(%error, "the data's edition is not written");
             }
@@ -389,11 +419,12 @@ impl Editions {
         }
     }
 
-    async fn put(&self, record: Bytes) -> Result<(), StorageError> {
+    /// Writes at once; the future tells when it is durable.
+    fn put(&self, record: Bytes) -> impl Future<Output = Result<(), StorageError>> + use<> {
         let (done, answer) = oneshot::channel();
         let done = Box::new(move |result| drop(done.send(result)));
         self.inner.raw.log().put_record(GROUP, RECORD, record, done);
-        answer.await.unwrap_or(Err(StorageError::Closed))
+        async { answer.await.unwrap_or(Err(StorageError::Closed)) }
     }
 }
 

@@ -40,6 +40,13 @@ impl World {
         .await;
     }
 
+    async fn is_older(&self, name: &str, late: bool) {
+        eventually("it knows that its data is older", || {
+            (self.at(name).standing() == Standing::Older { late }).then_some(())
+        })
+        .await;
+    }
+
     fn others(&self, name: &str) -> Vec<String> {
         let others = self.names().into_iter().filter(|other| other != name);
         others.collect()
@@ -103,6 +110,37 @@ async fn a_cluster_is_restored_from_copies_of_one_moment() {
     }
     declared(world.at("c"), "now").await;
     world.assert_equal().await;
+}
+
+/// Two copies of one moment are a majority, and serve until the third node tells them otherwise.
+#[tokio::test(start_paused = true)]
+async fn copies_that_have_taken_part_stay_older_after_their_next_start() {
+    let mut world = World::cluster(&NAMES).await;
+    declared(world.at("a"), "before").await;
+    let copies = ["a", "b"].map(|name| (name, world.copy(name)));
+    declared(world.at("a"), "after").await;
+    tokio::time::sleep(TOLD).await;
+    for name in NAMES {
+        world.power_off(name).await;
+    }
+    for (name, copy) in copies {
+        world.restore(name, copy).await;
+    }
+    world.all_routable().await;
+    declared(world.at("a"), "instead").await;
+    tokio::time::sleep(TOLD).await;
+    world.start("c").await;
+    for name in ["a", "b"] {
+        world.is_older(name, true).await;
+        world.at(name).take_back_editions().await.unwrap();
+    }
+    for name in ["a", "b"] {
+        world.power_off(name).await;
+        tokio::time::sleep(NOTICED).await;
+        world.start(name).await;
+        world.is_older(name, false).await;
+    }
+    assert!(has_queue(world.at("c"), "after") && !has_queue(world.at("c"), "instead"));
 }
 
 /// Two of three that all lost their power at once need not wait for the third: they were in touch

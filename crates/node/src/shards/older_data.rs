@@ -46,6 +46,9 @@ pub(crate) async fn tend(node: Weak<Node>, mut standings: watch::Receiver<Standi
     };
     if late {
         tracing::error!("the others know of later data of this node than it has: it starts again");
+        if let Err(error) = node.metadata().take_back_editions().await {
+            tracing::error!(%error, "that cannot be written down");
+        }
         return prescribe(Remedy::StartAgain);
     }
     tracing::error!(
@@ -80,12 +83,12 @@ enum Need {
 impl Placement<'_> {
     async fn need_of_older_data(self) -> Need {
         let until = Instant::now() + ANSWERS_DEADLINE;
-        let question = &Inquiry::Without {
+        let inquiry = &Inquiry::Without {
             node: self.node.id().0,
         };
         // Every linked node is asked: this node's table is as old as the rest.
         let answers = self.node.linked().into_iter().map(|node| async move {
-            let spared: Option<Spared> = self.node.ask(node, question, until).await;
+            let spared: Option<Spared> = self.node.ask(node, inquiry, until).await;
             Some((node, spared?))
         });
         let observed = Observed {
