@@ -3,10 +3,10 @@
 use super::{
     ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, OWN_REQUEST, RETRY_PAUSE, Take, Then,
 };
-use crate::node::directory::owners::Address;
 use crate::node::COMMAND_DEADLINE;
+use crate::node::directory::owners::Address;
 use crate::sessions::connection::Inbox;
-use crate::wire::{Answer, Ask, Question, Settled, ToOwner, ToSession};
+use crate::wire::{Answer, Ask, Deliveries, Question, Settled, ToOwner, ToSession};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 use warren_consensus::{ProposeError, Proposed};
@@ -111,6 +111,9 @@ impl Client {
             return self.pass_fences(session, |open, _| open == id);
         }
         let Some(mut asked) = self.asked.remove(&id) else {
+            if let Answer::Got { deliveries, .. } = answer {
+                self.give_back_unwanted(session, &deliveries);
+            }
             return;
         };
         match (answer, &asked.then) {
@@ -198,6 +201,25 @@ impl Client {
                     self.attachments.remove(consumer);
                 }
                 session.reply(asked.channel, id, reply_of(answer), self);
+            }
+        }
+    }
+
+    /// A get that is asked again over a new link may be answered twice. The second message would
+    /// be held for as long as the channel lasts, though its client never sees it.
+    fn give_back_unwanted(&mut self, session: &Session, deliveries: &Deliveries) {
+        for item in &deliveries.items {
+            let Some(attachment) = self.attachments.get(&item.consumer) else {
+                continue;
+            };
+            let position = item.position | attachment.count << ATTACHMENT_SHIFT;
+            // An earlier leader's deliveries are void, and both answers may bring the same message.
+            let mut is_void = deliveries.term < attachment.term;
+            session.each_held(|consumer, held, _| {
+                is_void |= (consumer, held) == (item.consumer, position)
+            });
+            if !is_void {
+                self.settle(item.consumer, position, Settlement::Requeue);
             }
         }
     }

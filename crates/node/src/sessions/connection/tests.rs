@@ -1,10 +1,12 @@
 //! Clients of a node in this process that do not read, or go on writing.
 
 use super::*;
-use crate::node::directory::leaders::{KnownLeader, Reattaching};
 use crate::lanes::LaneMessage;
+use crate::node::directory::leaders::{KnownLeader, Reattaching};
 use crate::testing::{Amqp, method_name, start};
+use crate::wire::{Ask, Question, ToOwner};
 use tokio::time::timeout;
+use warren_model::{QueueRef, SessionId};
 use warren_protocol::{ConnectionClose, QueuePurge};
 
 /// Well below what a new leader waits for nodes that are linked.
@@ -137,4 +139,36 @@ async fn a_publish_that_waited_behind_a_get_needs_no_further_frame() {
         .await;
     client.publish("other", 1).await;
     assert_eq!(other.delivered(1).await, [0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_message_of_a_second_answer_to_a_get_goes_back() {
+    let node = start().await;
+    let mut client = Amqp::open(&node).await;
+    client.declare("q").await;
+    client.publish("q", 2).await;
+    assert!(client.get("q").await);
+    let (id, place) = {
+        let table = node.metadata().table().read();
+        let queue = table.queue("/", "q").unwrap();
+        (queue.id, queue.place)
+    };
+    // The first session's first getter asks once more.
+    let question = Question {
+        session: SessionId {
+            node: node.id(),
+            incarnation: node.incarnation(),
+            number: 1,
+        },
+        id: 1,
+        queue: id,
+        ask: Ask::Get {
+            consumer: 1,
+            no_ack: false,
+        },
+    };
+    let owner = node.owner_of(QueueRef { id, place }).unwrap();
+    assert!(node.send_to_lane(owner, ToOwner::Ask(question)).is_ok());
+    let is_back = async { while !client.get("q").await {} };
+    timeout(SOON, is_back).await.expect("the second message");
 }
