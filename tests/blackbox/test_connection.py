@@ -102,10 +102,7 @@ def test_an_unknown_mechanism_stands_in_the_log(tmp_path):
         connection.drop()
 
 
-LATER = {"consumer_priorities"}  # not announced before they work
-
-
-def test_server_properties(nodes, target):
+def test_server_properties(nodes):
     """The server announces what clients look for before they use it, and nothing that it does not have."""
     properties = nodes.connect(3).server_properties
     capabilities = properties["capabilities"]
@@ -120,8 +117,7 @@ def test_server_properties(nodes, target):
         "per_consumer_qos",
         "direct_reply_to",
     ):
-        assert name in capabilities or (name in LATER and not target.rabbitmq), name
-        assert capabilities.get(name, True) is True, name
+        assert capabilities.get(name) is True, name
     for name in ("product", "version", "platform", "cluster_name"):
         assert properties[name], name
 

@@ -252,6 +252,15 @@ def test_the_message_of_a_lost_node_waits_and_the_log_says_why(tmp_path, monkeyp
         assert (ch.get("q"), api.get("queues", "/", "q")["messages_delayed"]) == (None, 1)
 
 
+def test_a_dead_letter_goes_on_to_the_alternate_exchange(nodes):
+    ch = declared(nodes, {"x-message-ttl": 0, "x-dead-letter-exchange": "unbound"})
+    ch.exchange_declare("unbound", "direct", arguments={"alternate-exchange": "amq.fanout"})
+    ch.queue_bind("dead", "amq.fanout")
+    publish(ch, b"m")
+    [letter] = awaited(nodes.channel(3), "dead", 1)
+    assert (letter.body, letter.headers["x-first-death-reason"]) == (b"m", "expired")
+
+
 def test_dead_letters_that_wait_for_a_full_queue_are_parked_when_it_is_unbound(nodes):
     ch = declared(nodes, {"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"})
     ch.queue_declare("full", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})

@@ -188,6 +188,10 @@ impl Ask {
         if planted!(UsesForgotten) {
             return false;
         }
+        // Else a queue that stayed only for its parked messages would take them along.
+        if let Ask::Operate(operation) = self {
+            return matches!(**operation, Operation::Unpark { .. });
+        }
         matches!(
             self,
             Ask::Count

@@ -245,6 +245,7 @@ fn server_properties(identity: &Identity) -> OwnedTable {
         "basic.nack",
         "consumer_cancel_notify",
         "connection.blocked",
+        "consumer_priorities",
         "authentication_failure_close",
         "per_consumer_qos",
     ] {

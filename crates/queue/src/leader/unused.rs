@@ -73,14 +73,15 @@ impl Leader {
     }
 
     /// Deletes a queue that has been unused for as long as its rules allow, once its dead letters
-    /// have arrived. Returns when to look again.
+    /// have arrived and nothing is parked. Returns when to look again.
     pub(super) fn delete_if_expired(&mut self, id: QueueId, turn: &mut Turn<'_>) -> Option<u64> {
         let (delivers, now_ms) = (self.delivers(), turn.now.wall_ms);
         let served = self.queues.get(&id)?;
         let expires_ms = served.queue.rules().expires_ms?;
         let end_ms = after(served.unused.since_ms, expires_ms);
+        let queue = &served.queue;
         let has_work =
-            served.queue.dying() > 0 || served.queue.is_busy() || served.queue.is_behind();
+            queue.dying() > 0 || queue.has_parked() || queue.is_busy() || queue.is_behind();
         let is_used =
             served.has_consumers() || served.unused.is_renewing || !served.waiting.is_empty();
         if !delivers || has_work || is_used || served.deletions > 0 || planted!(UnusedKept) {

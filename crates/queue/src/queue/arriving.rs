@@ -40,13 +40,14 @@ impl Queue {
     #[inline]
     pub(crate) fn admit(&mut self, record: &[u8]) -> Admission {
         if !self.rules.rejects_publishes() {
-            self.promise(0);
+            self.promise(0, false);
             return Admission::Taken;
         }
-        let bytes = u64::from(Head::of(record).body_bytes);
+        let head = Head::of(record);
+        let (bytes, is_delayed) = (u64::from(head.body_bytes), head.delay_ms > 0);
         let counted = if planted!(BytesUncounted) { 0 } else { bytes };
-        if self.has_room(record.len() as u32, counted) {
-            self.promise(bytes);
+        if self.has_room(record.len() as u32, counted, is_delayed) {
+            self.promise(bytes, is_delayed);
             return Admission::Taken;
         }
         if self.rules.overflow != Overflow::RejectPublishDlx || self.rules.dead_letters.is_none() {
@@ -66,10 +67,11 @@ impl Queue {
     }
 
     #[inline]
-    fn promise(&mut self, bytes: u64) {
+    fn promise(&mut self, bytes: u64, is_delayed: bool) {
         if let Some(replicated) = &mut self.replicated {
             replicated.promised += 1;
             replicated.promised_bytes += bytes;
+            replicated.promised_delayed += u64::from(is_delayed);
         }
     }
 
@@ -86,7 +88,7 @@ impl Queue {
         self.replicated.as_ref().is_some_and(|r| r.promised > 0)
     }
 
-    fn has_room(&self, record_bytes: u32, body_bytes: u64) -> bool {
+    fn has_room(&self, record_bytes: u32, body_bytes: u64, is_delayed: bool) -> bool {
         let promised = self.replicated.as_ref();
         let coming = 1 + promised.map_or(0, |r| r.promised - r.doomed.len() as u64);
         let coming_bytes = body_bytes + promised.map_or(0, |r| r.promised_bytes);
@@ -97,9 +99,10 @@ impl Queue {
             let bytes = self.ready.bytes + self.delayed_bytes + coming_bytes * staying / coming;
             !self.rules.is_exceeded(there + staying, bytes)
         };
-        // Messages that consumers take as they arrive are never ready.
-        fits(coming)
-            || (self.delivers() && fits(coming.saturating_sub(self.consumers.room(record_bytes))))
+        // Messages that consumers take as they arrive are never ready. Delayed ones stay.
+        let delayed = u64::from(is_delayed) + promised.map_or(0, |r| r.promised_delayed);
+        let staying = || coming.saturating_sub(self.consumers.room(record_bytes));
+        fits(coming) || (self.delivers() && fits(staying().max(delayed)))
     }
 
     /// A publish to a queue that is not replicated. False if it is refused.
@@ -144,7 +147,7 @@ impl Queue {
             return;
         }
         let seen = Seen::of(position, record);
-        let keeps = self.keeps_arrivals();
+        let stays_in_memory = self.arrival_stays_in_memory();
         self.next = position + 1;
         if !self.redeem(&seen) {
             return;
@@ -164,10 +167,10 @@ impl Queue {
                 seen.head.body_bytes,
             );
         }
-        if self.ready.len() == 0 && self.deliver_at_once(&seen, record, keeps, context) {
+        if self.ready.len() == 0 && self.deliver_at_once(&seen, record, stays_in_memory, context) {
             return;
         }
-        if keeps {
+        if stays_in_memory {
             self.records.push(position, record);
         }
         self.ready
@@ -196,6 +199,9 @@ impl Queue {
             .promised_bytes
             .saturating_sub(seen.head.body_bytes.into());
         replicated.promised_bytes = left;
+        replicated.promised_delayed -= replicated
+            .promised_delayed
+            .min((seen.head.delay_ms > 0).into());
         true
     }
 

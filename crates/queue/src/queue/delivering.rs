@@ -160,13 +160,13 @@ impl Queue {
     }
 
     /// Delivers a message as it arrives, if somebody can take it, whatever its time to live. It
-    /// touches the queue's memory only if it may come back and `keeps` says so.
+    /// touches the queue's memory only if it may come back and `stays_in_memory` says so.
     #[inline]
     pub(super) fn deliver_at_once(
         &mut self,
         seen: &Seen,
         record: &Record<'_>,
-        keeps: bool,
+        stays_in_memory: bool,
         context: &mut impl Context,
     ) -> bool {
         let Some(index) = self
@@ -183,7 +183,7 @@ impl Queue {
                 seen.position..seen.position + 1,
                 Cause::Taken,
             ));
-        } else if keeps {
+        } else if stays_in_memory {
             self.records.push(seen.position, record);
         }
         true

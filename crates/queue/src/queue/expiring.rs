@@ -115,8 +115,7 @@ impl Queue {
         if !self.rules.exact_expiry {
             return;
         }
-        let record = self.records.get(position);
-        match record.map(|record| Seen::of(position, &record)) {
+        match self.see_in_memory(position) {
             Some(seen) => self.watch_deadline(&seen),
             None => self.expiry.unread.push(position..position + 1),
         }

@@ -255,8 +255,21 @@ impl Queue {
     #[inline]
     fn priority(&mut self, property: Option<u8>) -> i16 {
         let priority = self.rules.priority(property);
-        self.has_priorities |= priority != 0;
+        if priority != 0 && !self.has_priorities {
+            self.begin_priorities();
+        }
         priority
+    }
+
+    /// Messages that came back have been in front by their positions alone.
+    #[cold]
+    fn begin_priorities(&mut self) {
+        self.has_priorities = true;
+        let returned = self.marks.iter().filter(|(_, mark)| mark.returns > 0);
+        for (&position, mark) in returned.filter(|_| self.rules.quorum) {
+            let due_ms = (mark.state == State::Delayed).then_some(mark.at);
+            self.ready.rerank(RETURNED, position, due_ms);
+        }
     }
 
     /// Where a message with this mark lines up. Without priorities its position puts a message

@@ -70,9 +70,8 @@ impl Queue {
     pub(super) fn note_oldest(&mut self) {
         for line in 0..self.ready.lines.len() {
             if let [_, Some((_, position))] = self.ready.lines[line].oldest()
-                && let Some(record) = self.records.get(position)
+                && let Some(seen) = self.see_in_memory(position)
             {
-                let seen = Seen::of(position, &record);
                 self.note_age(line, &seen);
             }
         }
@@ -84,10 +83,13 @@ impl Queue {
         since_ms
     }
 
+    pub(crate) fn has_parked(&self) -> bool {
+        (self.dead.as_ref()).is_some_and(|dead| !dead.parked.is_empty())
+    }
+
     /// Whether it has no message that is ready, delayed or parked.
     pub(crate) fn is_empty(&self) -> bool {
-        let has_parked = (self.dead.as_ref()).is_some_and(|dead| !dead.parked.is_empty());
-        self.ready.len() == 0 && self.delayed.is_empty() && !has_parked
+        self.ready.len() == 0 && self.delayed.is_empty() && !self.has_parked()
     }
 
     /// Deliveries wait from now on, or go on.

@@ -65,15 +65,19 @@ impl Seen {
 }
 
 impl Queue {
+    /// Looks at a message if its record is in memory.
+    #[inline(always)]
+    pub(super) fn see_in_memory(&mut self, position: u64) -> Option<Seen> {
+        let record = self.records.get(position)?;
+        Some(Seen::of(position, &record))
+    }
+
     /// Looks at a message, whose record is in memory afterwards.
     #[inline]
     pub(super) fn see(&mut self, position: u64, context: &mut impl Context) -> Result<Seen, Miss> {
-        match self.records.get(position) {
-            Some(record) => Ok(Seen::of(position, &record)),
-            None => {
-                (self.see_recent(position, context)).ok_or_else(|| self.want(position, context))
-            }
-        }
+        self.see_in_memory(position)
+            .or_else(|| self.see_recent(position, context))
+            .ok_or_else(|| self.want(position, context))
     }
 
     /// Looks at a ready message, for work that goes on with those behind it.
@@ -83,8 +87,8 @@ impl Queue {
         position: u64,
         context: &mut impl Context,
     ) -> Result<Seen, Miss> {
-        if let Some(record) = self.records.get(position) {
-            return Ok(Seen::of(position, &record));
+        if let Some(seen) = self.see_in_memory(position) {
+            return Ok(seen);
         }
         self.fetch_in_line(position, context)
     }
@@ -106,8 +110,7 @@ impl Queue {
         position: u64,
         context: &mut impl Context,
     ) -> Option<(Seen, Accuracy)> {
-        let in_memory = self.records.get(position);
-        let in_memory = in_memory.map(|record| Seen::of(position, &record));
+        let in_memory = self.see_in_memory(position);
         if let Some(seen) = in_memory.or_else(|| self.see_recent(position, context)) {
             return Some((seen, Accuracy::Exact));
         }
@@ -131,8 +134,7 @@ impl Queue {
             self.make_room();
         }
         self.merge(&want, read, context.now_ms());
-        let record = self.records.get(position)?;
-        Some(Seen::of(position, &record))
+        self.see_in_memory(position)
     }
 
     fn want(&mut self, position: u64, context: &impl Context) -> Miss {

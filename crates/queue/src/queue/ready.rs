@@ -113,6 +113,18 @@ impl Ready {
         found
     }
 
+    /// Gives a message another rank, if it is there.
+    pub(super) fn rerank(&mut self, rank: Rank, position: u64, due_ms: Option<u64>) {
+        let bytes = self.bytes;
+        if self.remove(position, due_ms, 0) {
+            match due_ms {
+                Some(due_ms) => self.insert_due(rank, due_ms, position, 0),
+                None => self.insert(rank, position..position + 1, 0),
+            }
+            self.bytes = bytes;
+        }
+    }
+
     pub(super) fn contains(&self, position: u64, due_ms: Option<u64>) -> bool {
         let key = (due_ms.unwrap_or(u64::MAX), position);
         (self.lines.iter()).any(|line| line.starting_at(key).next() == Some(key))

@@ -21,6 +21,8 @@ pub(super) struct Replicated {
     /// Messages that are on their way through the log, and their body bytes where those count.
     pub(super) promised: u64,
     pub(super) promised_bytes: u64,
+    /// So many of them have a delay, where that counts.
+    pub(super) promised_delayed: u64,
     /// The positions of those among them that die as they arrive.
     pub(super) doomed: BTreeSet<u64>,
     changes: Vec<Change>,
@@ -101,7 +103,7 @@ impl Queue {
 
     /// Whether the record of a message that arrives now stays in memory.
     #[inline]
-    pub(super) fn keeps_arrivals(&mut self) -> bool {
+    pub(super) fn arrival_stays_in_memory(&mut self) -> bool {
         // Behind messages that are not in memory it would wait for too long.
         self.replicated.is_none()
             || (self.consumers.len() > 0

@@ -123,7 +123,7 @@ impl Queue {
         let of_node = self
             .rules
             .disconnected_timeout_ms
-            .filter(|ms| *ms > 0 && cause == Cause::NodeLost);
+            .filter(|ms| *ms > 0 && cause == Cause::NodeLost && !planted!(LostNodesNotAwaited));
         of_retry.max(of_node)
     }
 

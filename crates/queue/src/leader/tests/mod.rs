@@ -9,4 +9,5 @@ mod planted;
 mod reading;
 mod rig;
 mod rules;
+mod rules_together;
 mod slow_disk;

@@ -41,11 +41,16 @@ fn each_planted_bug_fails_a_test() {
         ConsumersUnranked,
         TimeoutsIgnored,
         RetriesAtOnce,
+        LostNodesNotAwaited,
     ];
     missed.retain(|bug| {
         let mut tests = Command::new(std::env::current_exe().unwrap());
         tests
-            .args(["leader::tests::failover", "leader::tests::rules"])
+            .args([
+                "leader::tests::failover",
+                "leader::tests::rules",
+                "leader::tests::causes",
+            ])
             .env(VARIABLE, bug.name());
         tests.output().unwrap().status.success()
     });
