@@ -99,6 +99,12 @@ pub struct Options {
 }
 
 impl Options {
+    /// Whether `x-consumer-disconnected-timeout` is among the rules that are tried. Lower seeds go
+    /// on meaning what they meant.
+    pub(crate) fn loses_holders(&self) -> bool {
+        self.seed >= RULES + QUEUES / 2
+    }
+
     /// How long a short run goes on once all is well again. Some rules of queues hold only in calm.
     pub(crate) fn well(&self) -> Option<Duration> {
         match self.seed {

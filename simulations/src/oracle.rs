@@ -95,6 +95,8 @@ struct Seen {
     changed: Duration,
     /// Until when a fault of the node, or of one of its links, lasts.
     faulted: Duration,
+    /// When its process was last killed.
+    killed: Option<Duration>,
     paused: bool,
     routes: bool,
     epoch: u64,
@@ -372,6 +374,18 @@ impl Oracle {
             state.nodes[node].node.take()
         };
         drop(last);
+    }
+
+    /// A node's process is about to be killed.
+    pub(crate) fn node_killed(&self, node: usize) {
+        let now = self.now();
+        self.state().nodes[node].killed = Some(now);
+        self.node_down(node);
+    }
+
+    /// When a node's process was killed, unless another one accepts clients by now.
+    pub(crate) fn killed(&self, node: usize) -> Option<Duration> {
+        self.state().nodes[node].killed
     }
 
     pub(crate) fn node_paused(&self, node: usize, paused: bool) {

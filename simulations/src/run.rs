@@ -221,7 +221,9 @@ impl<'a> Run<'a> {
         let healed = self.sim.elapsed();
         let mut led = None;
         let mut end = healed + HEALING;
-        while self.sim.elapsed() < end {
+        let stored = (0..self.cluster.hosts()).map(|node| self.cluster.disk(node).used_bytes());
+        let led_by = healed + Leaders::within(stored.max().unwrap_or(0));
+        while self.sim.elapsed() < end || led.is_none() {
             // No fault is left, but a node may just have set damaged data aside.
             driver.step(&mut self.sim, &self.cluster, &self.oracle);
             self.step()?;
@@ -230,7 +232,7 @@ impl<'a> Run<'a> {
                 let now = self.sim.elapsed();
                 match misled {
                     None => led = Some(now),
-                    Some(misled) if now > healed + Leaders::SOON => {
+                    Some(misled) if now > led_by => {
                         self.oracle.violated(
                             Leaders::NAME,
                             format_args!("{:?} after the last fault: {misled}", now - healed),

@@ -197,7 +197,7 @@ impl Driver {
         cluster: &Cluster,
         oracle: &Oracle,
     ) {
-        oracle.node_down(node);
+        oracle.node_killed(node);
         if power_loss {
             cluster
                 .disk(node)
@@ -269,13 +269,13 @@ impl Driver {
     fn set_link(&self, a: usize, b: usize, sim: &mut turmoil::Sim<'_>) {
         let of = |fault: &Fault| fault.node == a || fault.node == b;
         let between = |fault: &Fault| of(fault) && (fault.other == a || fault.other == b);
-        let (mut cut, mut held, mut lossy, mut silent) = (false, false, false, Vec::new());
+        let (mut cut, mut stalled, mut lossy, mut silent) = (false, false, false, Vec::new());
         for fault in &self.on {
             match fault.kind {
                 Kind::Partition => cut |= of(fault),
                 Kind::Cut => cut |= between(fault),
                 Kind::OneWay if of(fault) => silent.push(fault.node),
-                Kind::Hold | Kind::Pause => held |= of(fault),
+                Kind::Hold | Kind::Pause => stalled |= of(fault),
                 Kind::Loss => lossy |= between(fault),
                 Kind::OneWay
                 | Kind::PowerLoss
@@ -309,7 +309,7 @@ impl Driver {
                 let other = if node == a { b } else { a };
                 sim.partition_oneway(node_name(node), node_name(other));
             }
-        } else if held {
+        } else if stalled {
             sim.hold(from.as_str(), to.as_str());
         }
     }

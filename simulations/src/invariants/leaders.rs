@@ -30,8 +30,15 @@ impl fmt::Display for Misled {
 impl Leaders {
     /// Its name.
     pub const NAME: &str = "preferred-leaders";
-    /// How soon.
-    pub(crate) const SOON: Duration = Duration::from_secs(10);
+    /// How soon, beside the time that new replicas take.
+    const SOON: Duration = Duration::from_secs(10);
+    /// A link with long round trips and losses brings a replica so many bytes a second.
+    const COPIED_BYTES: u64 = 4 << 20;
+
+    /// How soon, if a node may have to be given so many bytes first.
+    pub(crate) fn within(stored_bytes: u64) -> Duration {
+        Self::SOON + Duration::from_secs(stored_bytes / Self::COPIED_BYTES)
+    }
 
     /// The first shard of which a node does not know that its preferred leader leads.
     pub(crate) fn misled(node: &Node) -> Option<Misled> {

@@ -6,6 +6,7 @@
 mod cases;
 mod consumers;
 mod journeys;
+mod lost_node;
 mod replies;
 mod unused;
 
@@ -34,6 +35,7 @@ enum Rule {
     DelayedRetry,
     Unused,
     DirectReply,
+    DisconnectedTimeout,
 }
 
 /// One try of a rule.
@@ -48,6 +50,10 @@ pub(super) async fn run(worker: &mut Worker) {
     let mut rules = Case::ALL.map(Journey).to_vec();
     rules.extend([SingleActive, ConsumerPriority, ConsumerTimeout]);
     rules.extend([DelayedRetry, Unused, DirectReply]);
+    if worker.loses_holders {
+        // Most of its tries see no kill.
+        rules.extend([DisconnectedTimeout; 3]);
+    }
     let mut round = 0;
     while !worker.oracle.is_stopping() {
         round += 1;
@@ -66,6 +72,7 @@ pub(super) async fn run(worker: &mut Worker) {
             DelayedRetry => consumers::delayed_retry(&trial, worker).await,
             Unused => unused::expire(&trial, worker).await,
             DirectReply => replies::call(&trial, worker).await,
+            DisconnectedTimeout => lost_node::hold(&trial, worker).await,
         };
         if outcome.is_err() {
             tokio::time::sleep(2 * POLL).await;
