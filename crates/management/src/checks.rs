@@ -4,6 +4,7 @@
 //! queues, and its size. A check of a RabbitMQ feature that does not exist here (mirrors) never
 //! fails.
 
+use crate::access::Access;
 use crate::amqp::Client;
 use crate::error::Error;
 use crate::extract::Names;
@@ -201,12 +202,15 @@ fn protocol_named(name: &str) -> String {
 }
 
 /// Whether clients can use the virtual hosts on this node: all of them, or none.
-pub(crate) async fn virtual_hosts(State(node): Shared) -> Response {
+pub(crate) async fn virtual_hosts(
+    State(node): Shared,
+    Extension(access): Extension<Access>,
+) -> Response {
     if node.metadata().may_route() {
         return ok();
     }
     let table = node.metadata().table().read();
-    let down: Vec<&str> = table.vhosts().collect();
+    let down = access.known_vhosts(&table);
     failed(
         "Some virtual hosts are down",
         json!({"virtual-hosts": down}),
@@ -288,7 +292,7 @@ pub(crate) async fn store_with_data(State(node): Shared) -> Response {
 /// user who may not do all that, it is enough that the session opens, as in RabbitMQ 4.
 pub(crate) async fn aliveness(
     State(node): Shared,
-    Extension(access): Extension<crate::access::Access>,
+    Extension(access): Extension<Access>,
     Extension(login): Extension<crate::access::Login>,
     Names(vhost): Names<String>,
 ) -> Result<Json<Value>, Error> {

@@ -219,6 +219,7 @@ def test_actions_on_queues(cluster):
 @pytest.fixture(scope="module")
 def alone(admin_cluster):
     """What node 1 answers without the others, when it has noticed, and in how many seconds: asked for side by side, since most answers wait for the others first."""
+    admin_cluster[1].put("users/outsider", {"password": "guest", "tags": "management"})
     admin_cluster[2].kill()
     admin_cluster[3].kill()
     deadline = time.monotonic() + 30
@@ -233,8 +234,15 @@ def alone(admin_cluster):
 
     with ThreadPoolExecutor(12) as pool:
         answers = dict(zip(GETS, pool.map(timed, GETS)))
+    answers["outsider"] = admin_cluster[1].get("health/checks/virtual-hosts", user="outsider")
     admin_cluster.heal()
+    admin_cluster[1].delete("users/outsider")
     return answers
+
+
+def test_virtual_hosts_that_are_down_are_named_only_to_users_who_may_know_them(alone):
+    assert "/" in alone["health/checks/virtual-hosts"][0].json["virtual-hosts"]
+    assert (alone["outsider"].status, alone["outsider"].json["virtual-hosts"]) == (503, [])
 
 
 @pytest.mark.parametrize("path", GETS)

@@ -132,6 +132,35 @@ async fn a_login_ends_with_its_user_and_its_virtual_host() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_goes_on_without_its_permission_and_the_next_request_is_refused() {
+    let api = ready().await;
+    allow(&api, "someone").await;
+    let mut amqp = Amqp::open_as(&api.node, PEER, ["someone", "right"]).await;
+    let queue = short("q");
+    assert!(api.put("queues/%2F/q", json!({"durable": true})).await < 300);
+    let consume = BasicConsume {
+        queue,
+        ..BasicConsume::default()
+    };
+    amqp.call(consume, "basic.consume-ok").await;
+    let nothing = json!({"configure": "^$", "write": "^$", "read": "^$"});
+    assert!(api.put("permissions/%2F/someone", nothing).await < 300);
+    let publish = BasicPublish {
+        routing_key: queue,
+        ..BasicPublish::default()
+    };
+    let mut bytes = Vec::new();
+    Method::from(publish).write(1, &mut bytes);
+    write_content(&mut bytes, 1, 4096, CLASS_BASIC, &[0, 0], b"m");
+    let mut guest = Amqp::open(&api.node).await;
+    guest.write(&bytes).await;
+    amqp.wait_for("basic.deliver").await;
+    amqp.write(&bytes).await;
+    let close = amqp.wait_for("channel.close").await;
+    assert!(close.contains("403"), "{close}");
+}
+
 /// Such a client cannot be told: what it is sent already comes first.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_user_who_does_not_read_is_cut_off() {
