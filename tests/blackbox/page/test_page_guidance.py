@@ -147,6 +147,9 @@ def test_a_binding_is_labelled_with_what_its_exchange_looks_at(api, vhost, tab):
     expect(tab.notice("It would reach 2 queues")).to_be_visible()
     assert sorted(tab.main.locator(".edge text").all_text_contents()) == ["k", 'to="a"', 'to="b"']
     expect(tab.rows("by-keyq").locator("code")).to_have_text("k")
+    tab.fill(tab.main, Exchange="")
+    expect(tab.main.locator(".edge.lit")).to_have_count(0)
+    assert sorted(tab.main.locator(".edge text").all_text_contents()) == ["k", 'to="a"', 'to="b"']
 
 
 def test_a_phone_hides_and_breaks_nothing_without_need(cluster, api, vhost, tab):

@@ -8,10 +8,10 @@ use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_node::{MessageStats, Node, QueueCounts};
-use warren_routing::{BindingCopy, ExchangeView, Table, Wanted};
+use warren_routing::{BindingCopy, DELAYED, DELAYED_TYPE, ExchangeView, Table, Wanted};
 
 const EXCHANGES_MAX: usize = 40;
 /// Ends of one exchange.
@@ -24,6 +24,8 @@ struct Exchange {
     name: String,
     #[serde(rename = "type")]
     kind: &'static str,
+    #[serde(skip)]
+    routes_by_headers: bool,
     alternate: Option<String>,
     /// Messages a second that clients publish to it.
     rate: f64,
@@ -58,10 +60,11 @@ pub(crate) async fn get(
     let draw = move || {
         let fits = |text: &str| part.is_empty() || text.to_lowercase().contains(&part);
         let total = bindings.len();
+        let mut exchanges = exchanges(&node, &vhost);
+        clear_ignored_keys(&mut bindings, &exchanges);
         bindings.retain(|b| fits(&b.source) || fits(&b.destination) || fits(&key(b)));
         let of_sources = bindings.chunk_by(|a, b| a.source == b.source);
         let of_sources: BTreeMap<_, _> = of_sources.map(|all| (&*all[0].source, all)).collect();
-        let mut exchanges = exchanges(&node, &vhost);
         exchanges.retain_mut(|exchange| {
             let stats = published.get(&(vhost.clone(), exchange.name.clone()));
             exchange.rate = stats.map_or(0.0, |stats| rate(stats, "publish_in"));
@@ -111,6 +114,7 @@ fn exchanges(node: &Node, vhost: &str) -> Vec<Exchange> {
         all.extend(more.take(CHUNK).map(|exchange| Exchange {
             name: exchange.name.to_owned(),
             kind: exchange.kind,
+            routes_by_headers: routes_by_headers(&exchange),
             alternate: alternate(&table, &exchange),
             rate: 0.0,
             end_count: 0,
@@ -119,6 +123,27 @@ fn exchanges(node: &Node, vhost: &str) -> Vec<Exchange> {
         if all.len() < before + CHUNK {
             return all;
         }
+    }
+}
+
+fn routes_by_headers(exchange: &ExchangeView<'_>) -> bool {
+    match exchange.kind {
+        DELAYED => arguments::to_json(exchange.arguments)[DELAYED_TYPE] == "headers",
+        kind => kind == "headers",
+    }
+}
+
+/// A headers exchange ignores the keys of its bindings, so the picture must not show them.
+fn clear_ignored_keys(bindings: &mut [BindingCopy], exchanges: &[Exchange]) {
+    let by_headers = exchanges
+        .iter()
+        .filter(|exchange| exchange.routes_by_headers);
+    let by_headers: BTreeSet<&str> = by_headers.map(|exchange| &*exchange.name).collect();
+    for binding in bindings
+        .iter_mut()
+        .filter(|b| by_headers.contains(&*b.source))
+    {
+        binding.key = Default::default();
     }
 }
 
