@@ -109,6 +109,19 @@ def own_data(cluster, name):
     return stranger, identity
 
 
+def test_a_node_that_ran_alone_under_another_name_says_so(cluster):
+    """The package's own configuration was started once, before the cluster's was put in its place."""
+    stranger, _ = own_data(cluster, "alone")
+    stranger.name = "renamed"
+    cluster.configure(stranger)
+    stranger.start()
+    try:
+        assert stranger.process.wait(20) == 69
+        assert 'the data folder belongs to node "alone", which has run alone' in stranger.log
+    finally:
+        stranger.stop()
+
+
 @pytest.mark.parametrize("name", ["node1", "node3"])
 def test_two_nodes_of_one_name(cluster, name):
     """A second node of a name, with data of its own: it is told so, the others' logs say so, it never serves, and the first one goes on."""

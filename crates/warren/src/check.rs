@@ -4,6 +4,7 @@
 
 use crate::config::{File, line_of};
 use crate::tls::{ClientTls, ClientTlsError, read_certificates};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use warren_transport::{Tls, TlsError};
@@ -24,6 +25,7 @@ pub(crate) fn files(file: &File, path: &Path) -> Result<(), Mistake> {
     let found = links(file, &beside)
         .or_else(|| clients(file, &beside))
         .or_else(|| listeners(file))
+        .or_else(|| peers(file))
         .or_else(|| others(file, &beside));
     let Some((key, problem)) = found else {
         return Ok(());
@@ -108,6 +110,16 @@ fn listeners(file: &File) -> Found {
         earlier.push((key, address));
     }
     None
+}
+
+/// Two nodes at one address.
+fn peers(file: &File) -> Found {
+    let mut names = BTreeMap::new();
+    file.cluster.peers.iter().find_map(|peer| {
+        let other = names.insert(&peer.address, &peer.name)?;
+        let problem = format!("\"{other}\" and \"{}\" have the same address", peer.name);
+        Some(("cluster.peers".into(), problem))
+    })
 }
 
 fn others(file: &File, beside: &Path) -> Found {

@@ -95,6 +95,9 @@ fn lay_out(repository: &Repository, binaries: &Path, tree: &Path) -> Result<()> 
         ),
         ("install.md", "usr/share/doc/warren/install.md"),
         ("configuration.md", "usr/share/doc/warren/configuration.md"),
+        ("security.md", "usr/share/doc/warren/security.md"),
+        ("operations.md", "usr/share/doc/warren/operations.md"),
+        ("backup.md", "usr/share/doc/warren/backup.md"),
         ("../LICENSE", "usr/share/doc/warren/copyright"),
     ] {
         copy(&sources.join(from), &tree.join(to))?;

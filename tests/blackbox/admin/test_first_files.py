@@ -42,7 +42,7 @@ def test_each_machine_gets_its_own_files(run, tmp_path):
     assert "not empty" in run(CTL, "cluster", "new", "--nodes", "c", code=65).stderr
 
 
-@pytest.mark.parametrize("nodes", ["a,A", "a=h,b=h", "a,,b", "../a", "ca", 'a=h"', "a=h:1", "192.0.2.1", "x" * 300])
+@pytest.mark.parametrize("nodes", ["a,A", "a=h,b=h", "a,,b", "../a", "ca", 'a=h"', "a=h:1", "192.0.2.1", "a=127.0.0.1,b=192.0.2.2", "x" * 300])
 def test_nodes_that_cannot_be(run, tmp_path, nodes):
     run(CTL, "cluster", "new", "--nodes", nodes, code=64)
     assert not os.listdir(tmp_path)
@@ -69,6 +69,21 @@ def test_a_check_names_line_and_key(run, tmp_path, old, new, key):
     (tmp_path / "a/warren.toml").write_text(text.replace(old, new))
     line = text[: text.index(old)].count("\n") + 1
     assert f"a/warren.toml:{line}: {key}" in run(WARREN, "--check", "--config", "a/warren.toml", code=78).stderr
+
+
+@pytest.mark.parametrize(
+    "old, new, words",
+    [
+        ('name = "a"\n', "name = node1\n", "text must stand in quotes"),
+        ('{ name = "b", address = "b:7671" }', '"b"', "write each peer as { name"),
+        ('"b:7671"', '"a:7671"', 'cluster.peers: "a" and "b" have the same address'),
+    ],
+)
+def test_a_check_says_what_to_write_instead(run, tmp_path, old, new, words):
+    run(CTL, "cluster", "new", "--nodes", "a,b", "--folder", ".")
+    file = tmp_path / "a/warren.toml"
+    file.write_text(file.read_text().replace(old, new))
+    assert words in run(WARREN, "--check", "--config", file, code=78).stderr
 
 
 def test_a_check_tells_of_an_empty_file(run, tmp_path):

@@ -369,6 +369,20 @@ pub enum Format {
     Json,
 }
 
+/// TOML's own words, and for the commonest mistakes what to write instead.
+fn with_hint(error: &toml::de::Error) -> String {
+    let hint = match error.message() {
+        words if words.ends_with("expected struct Peer") => {
+            r#"write each peer as { name = "a", address = "10.0.0.1:7671" }"#
+        }
+        words if words.starts_with("invalid float") || words.starts_with("invalid boolean") => {
+            "text must stand in quotes"
+        }
+        _ => "",
+    };
+    format!("{error}{hint}")
+}
+
 impl File {
     /// Reads and checks a file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
@@ -378,7 +392,7 @@ impl File {
         })?;
         let mut file: Self = toml::from_str(&text).map_err(|e| ConfigError::Parse {
             path: path.to_owned(),
-            message: e.to_string(),
+            message: with_hint(&e),
         })?;
         file.is_empty = DeTable::parse(&text).is_ok_and(|table| table.get_ref().is_empty());
         file.check(path, &text)?;

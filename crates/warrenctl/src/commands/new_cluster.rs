@@ -117,6 +117,15 @@ fn check(Options { nodes, folder, .. }: &Options) -> Result<(), Failure> {
             )));
         }
     }
+    let is_local = |node: &&Member| node.listens_on().is_loopback();
+    let is_remote = |node: &&Member| !is_local(node) && node.host.parse::<IpAddr>().is_ok();
+    if let (Some(local), Some(remote)) = (nodes.iter().find(is_local), nodes.iter().find(is_remote))
+    {
+        return Err(Failure::Usage(format!(
+            "node '{}' cannot reach node '{}' at the loopback address {}",
+            remote.name, local.name, local.host
+        )));
+    }
     if fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Failure::Data(format!(
             "{} is not empty: name another one in --folder, or add a node with `cluster join`",
