@@ -1,4 +1,4 @@
-//! Remote calls by direct reply-to: each caller has a connection and one call under way.
+//! Remote calls by direct reply-to or by queues: each caller has a connection and one call under way.
 //!
 //! The server answers at the first broker; callers are spread over the others, if there are any.
 
@@ -20,21 +20,25 @@ const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 pub fn run(options: &CallsOptions) -> Result<f64> {
     let brokers = &options.urls.url;
     let mut server = connection::open(&brokers[0], "warren-bench server")?;
-    server.call(QueueDeclare {
-        exclusive: true,
-        ..request::declare_queue(QUEUE, false)
-    })?;
+    server.call(exclusive(QUEUE))?;
     server.call(request::consume(QUEUE, "", true))?;
     let others = brokers[usize::from(brokers.len() > 1)..].iter().cycle();
     let mut callers = Vec::new();
-    for broker in others.take(options.callers.into()) {
+    for (number, broker) in (0..options.callers).zip(others) {
         let mut caller = connection::open(broker, "warren-bench caller")?;
-        caller.call(request::consume(REPLY_TO, "", true))?;
-        callers.push(caller);
+        let mut reply_to = REPLY_TO.to_owned();
+        if options.reply_queues {
+            reply_to = format!("{QUEUE}.{number}");
+            caller.call(exclusive(&reply_to))?;
+        }
+        caller.call(request::consume(&reply_to, "", true))?;
+        callers.push((caller, reply_to));
     }
     let lasts = Duration::from_secs(options.seconds.into());
     let until = Instant::now() + lasts;
-    let spawn = |caller| std::thread::spawn(move || call(caller, until));
+    let spawn = |(caller, reply_to): (_, String)| {
+        std::thread::spawn(move || call(caller, &reply_to, until))
+    };
     let callers: Vec<_> = callers.into_iter().map(spawn).collect();
     serve(server, options.callers)?;
     let mut calls = 0;
@@ -46,10 +50,21 @@ pub fn run(options: &CallsOptions) -> Result<f64> {
     Ok(calls as f64 / lasts.as_secs_f64())
 }
 
+fn exclusive(queue: &str) -> QueueDeclare<'_> {
+    QueueDeclare {
+        exclusive: true,
+        ..request::declare_queue(queue, false)
+    }
+}
+
 /// Its last message asks for no reply, which tells the server that it is done.
-fn call(mut caller: Connection, until: Instant) -> Result<u64> {
+fn call(mut caller: Connection, reply_to: &str, until: Instant) -> Result<u64> {
     let (mut question, mut goodbye, mut calls) = (Vec::new(), Vec::new(), 0);
-    write_message(&mut question, QUEUE.into(), Some(REPLY_TO.into()));
+    write_message(
+        &mut question,
+        QUEUE.into(),
+        Some(ShortStr::truncated(reply_to)),
+    );
     write_message(&mut goodbye, QUEUE.into(), None);
     while Instant::now() < until {
         caller.send(&question)?;

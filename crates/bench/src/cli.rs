@@ -180,6 +180,9 @@ pub struct CallsOptions {
     /// Measured time.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
+    /// Each caller has an exclusive queue for its replies, instead of direct reply-to.
+    #[arg(long)]
+    pub reply_queues: bool,
 }
 
 /// `warren-bench compare`
