@@ -200,9 +200,13 @@ fn needs() -> Vec<Need> {
         Need::package("fonts-inter", "a font for the page's screenshots"),
         Need::package("amqp-tools", "the C client"),
         Need::program("dpkg-deb", "dpkg", "dpkg, to unpack packages"),
-        // It does not become the machine's init: that takes the package systemd-sysv.
-        Need::program("systemd-analyze", "systemd", "systemd's check of units"),
     ];
+    // The package starts nothing and does not become the machine's init, but apt would remove
+    // elogind for it.
+    if !Need::package("elogind", "logins without systemd").present {
+        let what = "systemd-analyze, to check the unit";
+        needs.push(Need::program("systemd-analyze", "systemd", what));
+    }
     if may_mount() {
         needs.push(Need::package("debootstrap", "the maker of a clean Debian"));
     }
