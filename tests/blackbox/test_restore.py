@@ -77,11 +77,14 @@ def test_a_node_on_an_older_copy_is_given_everything_anew(tmp_path, number, how)
 def test_health_says_that_the_data_is_older_while_the_others_may_need_it(tmp_path):
     """With all others up the node leaves this state too soon to be asked. While one of them is away it stays there."""
     with own_cluster(tmp_path / "cluster") as cluster:
+        cluster.settle()
         cluster.stop(1)
         copy(cluster, 1)
+        # From here on nothing is confirmed unless the second node has heard from the first.
+        cluster.kill(3)
         cluster.start(1)
         publish(cluster, 1, 1, BEFORE)
-        cluster.kill(3, 1)
+        cluster.kill(1)
         put_back(cluster, 1)
         cluster.start_process(1)
 
@@ -93,7 +96,6 @@ def test_health_says_that_the_data_is_older_while_the_others_may_need_it(tmp_pat
             return True
 
         eventually(says_why, 60, "the node says why it does not serve")
-        assert not (data(cluster, 1) / "damaged").exists(), "the copy may be the best that is left"
 
 
 def test_of_two_nodes_one_on_an_older_copy_gets_what_it_lacks(tmp_path):

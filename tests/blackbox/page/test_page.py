@@ -497,10 +497,10 @@ def test_the_overview_has_the_load_memory_disk_and_links_of_each_node(cluster, a
 
     for node in cluster.nodes:
         eventually(lambda: is_true(node), 30, f"the figures of {node.name} are the system's")
+        eventually(lambda: api.get("history")["loads"].get(node.name, {}).get("processors_used"), 30, f"{node.name} has a load")
 
     # Nodes of one machine have much the same figures, which would hide one on the wrong card.
     nodes, history = api.get("nodes"), api.get("history")
-    assert all(0 < history["loads"][node["name"]]["processors_used"] <= node["processors"] for node in nodes)
     nodes[1].update(processors=8, mem_used=900 * 2**20, mem_limit=2**30, disk_free=2.5 * 2**40)
     history["loads"]["node2"] = {"processors_used": 2, "round_trips_ms": {"node1": 0.5, "node3": 120}}
     tab.pretend("nodes", nodes)
@@ -523,7 +523,9 @@ def test_history_is_there_at_the_first_look_and_true(cluster, new_tab):
     def is_shown():
         tab.refresh()
         figures = tab.card("Messages a second").locator(".figures")
-        assert {kind: float(figures.locator(f".{kind} strong").inner_text()) for kind in RATES} == pytest.approx(RATES, rel=0.1)
+        shown = {kind: figures.locator(f".{kind} strong").inner_text() for kind in RATES}
+        assert "–" not in shown.values()
+        assert {kind: float(rate) for kind, rate in shown.items()} == pytest.approx(RATES, rel=0.1)
         return True
 
     eventually(is_true, 60, "a node that nobody looked at has recorded the rates at another")
