@@ -1,6 +1,6 @@
 """A32: nodes come back in any order. One node alone waits; a majority serves all that was durable, and what was not is gone with its bindings.
 
-The scenario's rolling upgrade needs the binaries of two releases, and comes with the second one.
+The scenario's rolling upgrade needs the binaries of two releases: it is in `tests/released/test_upgrade.py`.
 """
 
 import contextlib

@@ -1,4 +1,7 @@
-"""Nodes of an earlier release are upgraded one after the other, under load: nothing that they had stored is lost, and the cluster knows what is new in the end."""
+"""A32: nodes of an earlier release are upgraded one after the other, under load, and nothing that they had stored is lost.
+
+While releases are mixed, what is new is refused and an old node can start again. After the last upgrade it works.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from amqp import Connection
+from amqp import ChannelClosed, Connection, refused
 from load import Consumer, Producer, accounts, drained
+from own import OwnCluster
 from release import FOLDER, nodes_of
 from stored import fill, look, lost
 from targets import Target, eventually
@@ -16,6 +20,9 @@ from targets import Target, eventually
 RELEASES = sorted(path.parent for path in FOLDER.glob("*/stored.json"))
 # So many that some keep their leader while the level rises.
 BACKLOGS = [f"backlog{number}" for number in range(8)]
+#: The level that has brought delays.
+DELAYS = 3
+DELAYED = {"exchange": "later", "type": "x-delayed-message", "durable": True, "arguments": {"x-delayed-type": "fanout"}}
 
 
 def append(cluster: Target, body: bytes) -> None:
@@ -25,6 +32,44 @@ def append(cluster: Target, body: bytes) -> None:
         for queue in BACKLOGS:
             channel.queue_declare(queue, arguments={"x-queue-type": "quorum"})
             assert channel.routed("", queue, body)
+
+
+def restart(cluster: OwnCluster, number: int, binary: Path) -> None:
+    cluster.stop(number)
+    cluster.nodes[number - 1].binary = binary
+    cluster.start(number)
+    eventually(lambda: not cluster.api(number).get("ring")["moves"], 60, "all copies are where they belong")
+
+
+def delays_are_refused(cluster: Target, upgraded: list[int]) -> None:
+    """No node takes the exchange, and no upgraded one the header. To an old node that is a header like any other."""
+    for number in cluster.all():
+        with Connection(cluster.amqp(number)) as connection:
+            assert "unknown exchange type 'x-delayed-message'" in refused(connection, 406, "exchange.declare", **DELAYED).text
+            refused(connection, 404, "exchange.declare", exchange=DELAYED["exchange"], passive=True)
+            if number in upgraded:
+                channel = connection.channel()
+                channel.confirm_select()
+                # The backlog's bodies are compared in the end, so a message that got in all the same is seen.
+                with pytest.raises(ChannelClosed, match=r"^406 .*the header 'x-delivery-delay' takes a newer release on all nodes"):
+                    channel.routed("", BACKLOGS[0], b"refused", headers={"x-delivery-delay": 1})
+
+
+def delays_work(cluster: Target, number: int) -> None:
+    """By the exchange and by the header, a message waits for its time: one with a shorter delay overtakes it."""
+    with Connection(cluster.amqp(number)) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.call("exchange.declare", **DELAYED)
+        channel.queue_declare("delays")
+        channel.queue_bind("delays", DELAYED["exchange"])
+        channel.consume("delays", no_ack=True)
+        for exchange, header in ((DELAYED["exchange"], "x-delay"), ("", "x-delivery-delay")):
+            for delay_ms in (3_600_000, 1):
+                assert channel.routed(exchange, "delays", headers={header: delay_ms})
+            assert channel.deliveries(1)[0].headers == {header: -1}
+        channel.queue_delete("delays")
+        channel.exchange_delete(DELAYED["exchange"])
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
@@ -47,13 +92,16 @@ def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -
         before = cluster.view(1)["level"]
         for number in cluster.all():
             eventually(lambda: all(producer.confirmed for producer in producers), 20, "publishes are confirmed")
-            cluster.stop(number)
-            cluster.nodes[number - 1].binary = cluster.binary
-            cluster.start(number)
-            eventually(lambda: not cluster.api(number).get("ring")["moves"], 60, "all copies are where they belong")
+            restart(cluster, number, cluster.binary)
+            if number == 1:
+                restart(cluster, cluster.size, server)
+            if number < cluster.size and before < DELAYS:
+                delays_are_refused(cluster, upgraded=cluster.all()[:number])
         drained(producers, consumers)
         accounts(producers, consumers, lived=False)
-        eventually(lambda: cluster.view(1)["level"] > before, 20, "the cluster knows what is new")
+        for number in cluster.all():
+            eventually(lambda: cluster.view(number)["level"] > before, 20, f"node {number} knows what is new")
+            delays_work(cluster, number)
         append(cluster, b"after")
         with Connection(cluster.amqp(1)) as connection:
             channel = connection.channel()
