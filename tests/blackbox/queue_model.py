@@ -18,6 +18,9 @@ BY_KEY, FANOUTS = "by-key", {"to-none": [], "to-a": ["a"], "to-b": ["b"], "to-c"
 CHANNELS = CONFIRMED, OTHER, TRANSACTED = "confirmed", "other", "transacted"
 #: A short time is over before the next step, a long one outlasts the test.
 SHORT_MS, LONG_MS = 10, 600_000
+POLICIES = USERS, OPERATORS = "policies", "operator-policies"
+#: A policy with one of these keys passes over classic queues.
+QUORUM_KEYS = {"delivery-limit", "dead-letter-strategy"}
 
 
 class NotDrawn(Exception):
@@ -57,7 +60,7 @@ class Consumer:
 class Queue:
     name: str
     arguments: dict[str, Any]
-    policy: dict[str, Any]
+    policies: dict[str, dict[str, Any]]  # definitions by their kind
     ready: list[Message] = field(default_factory=list)
     consumers: list[Consumer] = field(default_factory=list)
     active: Consumer | None = None
@@ -66,11 +69,22 @@ class Queue:
     def quorum(self) -> bool:
         return self.arguments["queue-type"] == "quorum"
 
-    def rule(self, key: str, default: Any = None) -> Any:
-        return self.arguments.get(key, self.policy.get(key, default))
+    @property
+    def rejects(self) -> bool:
+        return self.rule("overflow", "drop-head") != "drop-head"
 
-    def limit(self, key: str) -> float:
-        return min(self.arguments.get(key, inf), self.policy.get(key, inf))
+    def given(self, key: str) -> list[Any]:
+        """What its arguments and policies say, the one that wins first."""
+        policies = [self.policies[kind] for kind in (OPERATORS, USERS) if self.quorum or not QUORUM_KEYS & self.policies[kind].keys()]
+        sources = [*policies, self.arguments] if self.quorum and key == "overflow" else [self.arguments, *policies]
+        return [source[key] for source in sources if key in source]
+
+    def rule(self, key: str, default: Any = None) -> Any:
+        return next(iter(self.given(key)), default)
+
+    def limit(self, key: str, default: float = inf) -> float:
+        """The lowest one. A negative one is none."""
+        return min((inf if value < 0 else value for value in self.given(key)), default=default)
 
     def too_long(self, *more: Message) -> bool:
         sizes = [message.size for message in (*self.ready, *more)]
@@ -116,22 +130,23 @@ class Model:
 
     def __init__(self) -> None:
         self.queues: dict[str, Queue] = {}
-        self.policies: dict[str, dict[str, Any]] = {name: {} for name in QUEUES}
+        self.policies = {name: {kind: {} for kind in POLICIES} for name in QUEUES}  # a Queue refers to those of its name
         self.types: dict[str, str] = {}
         self.held: list[Held] = []
         self.received: Counter[str] = Counter()  # by consumer
-        self.deaths: Counter[str] = Counter()  # by queue
+        self.deaths: Counter[str] = Counter()  # by queue, of those that have a dead-letter exchange
         self.uncommitted_publishes: list[tuple[list[Queue], Message]] = []
         self.uncommitted_settlements: list[tuple[list[Held], str]] = []
         self.steps = self.places = 0
         self.refused = False  # a queue has refused a publish
+        self.closing = False  # a channel ends in this step
         self.events: deque[Event] = deque()
         self.event: Event | None = None
 
     def take(self, method: str, *arguments: Any) -> None:
         """A step, and all that comes of it."""
         self.steps += 1
-        deaths = self.deaths.total()
+        deaths, self.closing = self.deaths.total(), False
         getattr(self, method)(*arguments)
         self.run()
         for queue in list(self.queues.values()):
@@ -169,15 +184,24 @@ class Model:
             leave_out(self.types.setdefault(name, arguments["queue-type"]) != arguments["queue-type"], "a name comes back with another type")
             self.queues[name] = Queue(name, arguments, self.policies[name])
 
+    def try_declare(self, *_: Any) -> None:
+        """Of a queue that is there, or is deleted at once: nothing changes."""
+
+    def try_policy(self, *_: Any) -> None:
+        """It matches no queue."""
+
     def delete(self, name: str) -> None:
         leave_out(any(self.queues.get(name) in targets for targets, _ in self.uncommitted_publishes), "a transaction's target is deleted")
         self.queues.pop(name, None)
 
-    def policy(self, name: str, definition: dict[str, Any]) -> None:
-        self.policies[name] = definition
-        if queue := self.queues.get(name):
+    def policy(self, kind: str, name: str, definition: dict[str, Any]) -> None:
+        """An empty definition deletes the policy."""
+        queue = self.queues.get(name)
+        ttl, rejected = (queue.limit("message-ttl"), queue.rejects) if queue else (inf, False)
+        self.policies[name][kind] = definition
+        if queue:
             leave_out(queue.quorum, "nothing tells when RabbitMQ's quorum queue has a new policy")
-            ttl, queue.policy = queue.limit("message-ttl"), definition
+            leave_out(queue.rejects and not rejected and queue.too_long(), "a policy ends drop-head and sets a limit that is passed")
             has_messages = queue.ready or any(held.queue is queue for held in self.held)
             leave_out(has_messages and (ttl <= SHORT_MS) != (queue.limit("message-ttl") <= SHORT_MS), "a new time to live for old messages")
             self.tell(queue, lambda: self.shorten(queue))
@@ -244,6 +268,7 @@ class Model:
         self.uncommitted_publishes, self.uncommitted_settlements = [], []
 
     def reopen(self, channel: str) -> None:
+        self.closing = True
         if channel == TRANSACTED:
             self.rollback()
         for queue in self.queues.values():
@@ -289,6 +314,11 @@ class Model:
                 self.tell(queue, lambda queue=queue, its=its: self.take_back(queue, its, how))
 
     def die(self, queue: Queue, message: Message, reason: str) -> None:
+        if not queue.rule("dead-letter-exchange"):
+            leave_out(self.event.sender or (queue.quorum and self.closing), "nothing tells when a message has come that dies without a dead letter")
+            return
+        limited = min(queue.limit("max-length"), queue.limit("max-length-bytes")) < inf
+        leave_out(limited and queue.rejects and queue.rule("dead-letter-strategy") == "at-least-once", "nothing tells when a dead letter stops counting")
         leave_out(set(message.keys) & set(message.blind), "a key that is in BCC as well")
         self.deaths[queue.name] += 1
         deaths = ((queue.name, reason), *(death for death in message.deaths if death != (queue.name, reason)))
@@ -311,9 +341,9 @@ class Model:
         self.places += 1
         message.place, message.arrived = self.places, self.steps
         message.short_lived |= queue.limit("message-ttl") <= SHORT_MS
-        overflow = queue.rule("overflow", "drop-head")
-        leave_out(overflow != "drop-head" and queue.too_long(message) and self.taker(queue), "a message is too much for a queue, but not for its consumer")
-        if overflow == "drop-head" or not queue.too_long(message):
+        leave_out(queue.quorum and queue.rejects and queue.too_long(message), "a full quorum queue that rejects publishes")
+        leave_out(queue.rejects and queue.too_long(message) and self.taker(queue), "a message is too much for a queue, but not for its consumer")
+        if not queue.rejects or not queue.too_long(message):
             queue.put(message)
             leave_out(message.short_lived and queue.ready[0] is message and queue.ready[1:], "a short-lived message gets to the head by its priority")
             if consumer := self.taker(queue):
@@ -321,7 +351,7 @@ class Model:
             self.shorten(queue)
             return
         self.refused |= not message.deaths
-        if overflow == "reject-publish-dlx":
+        if queue.rule("overflow") == "reject-publish-dlx":
             self.die(queue, message, "maxlen")
         else:
             leave_out(message.deaths, "a dead letter that its target refuses")
@@ -336,7 +366,7 @@ class Model:
             message.counted |= queue.quorum
             if how == "discard":
                 self.die(queue, message, "rejected")
-            elif how == "requeue" and queue.quorum and message.failures > queue.rule("delivery-limit", 20):
+            elif how == "requeue" and queue.quorum and message.failures > queue.limit("delivery-limit", 20):
                 self.die(queue, message, "delivery_limit")
             elif how == "requeue":
                 leave_out(queue.quorum and any(each.failures and each.place > message.place for each in queue.ready), "messages come back out of order")
@@ -357,7 +387,8 @@ class Model:
 
     def shorten(self, queue: Queue) -> int:
         dropped = 0
-        while queue.rule("overflow", "drop-head") == "drop-head" and queue.too_long():
+        leave_out(queue.quorum and queue.rejects and queue.too_long(), "a full quorum queue that rejects publishes")
+        while not queue.rejects and queue.too_long():
             self.die(queue, queue.ready.pop(0), "maxlen")
             dropped += 1
         leave_out(queue.quorum and dropped > 1, "a quorum queue drops several messages at once")

@@ -15,27 +15,78 @@ import pytest
 
 from amqp import ChannelClosed, Connection
 from own import own_cluster
-from queue_model import BY_KEY, CHANNELS, CONFIRMED, FANOUTS, LONG_MS, QUEUES, SHORT_MS, TRANSACTED, Model, NotDrawn
+from queue_model import BY_KEY, CHANNELS, CONFIRMED, FANOUTS, LONG_MS, OPERATORS, POLICIES, QUEUES, SHORT_MS, TRANSACTED, USERS, Model, NotDrawn
 from rabbitmq import own_rabbitmq
-from targets import HOST, eventually
+from targets import HOST, ApiError, eventually
 
 pytestmark = pytest.mark.alone("a leader that is replaced for lack of time marks messages as redelivered")
 
 FIRST, LAST = map(int, os.environ.get("WARREN_SEEDS", "1-10").split("-"))
-STEPS = 60
+STEPS = 70
 PATIENCE_S = 15
 KEYS = [*QUEUES, "nowhere"]
+EXCHANGES = [BY_KEY] * 3 + [*FANOUTS]
+#: What arguments and both kinds of policies may say of any queue.
 RULES = {
     "max-length": [0, 1, 2, 3, 6],
     "max-length-bytes": [25, 60],
     "message-ttl": [0, SHORT_MS, SHORT_MS, LONG_MS],
     "expires": [SHORT_MS, LONG_MS, LONG_MS, LONG_MS],
-    "dead-letter-routing-key": KEYS,
+    "overflow": ["drop-head", "reject-publish", "reject-publish-dlx"],
 }
+DELIVERY_LIMIT = {"delivery-limit": [-1, 0, 0, 1, 2]}
+STRATEGY = {"dead-letter-strategy": ["at-most-once", "at-least-once", "at-least-once"]}
 OF_TYPES = {
-    "classic": {"overflow": ["drop-head", "reject-publish", "reject-publish-dlx"], "max-priority": [1, 5], "single-active-consumer": [True]},
-    "quorum": {"delivery-limit": [0, 1, 2], "single-active-consumer": [True]},
+    "classic": {"overflow": RULES["overflow"], "max-priority": [1, 5], "single-active-consumer": [True]},
+    "quorum": {**DELIVERY_LIMIT, **STRATEGY, "single-active-consumer": [True]},
 }
+REJECTING = {"max-length": [0, 1, 2], "overflow": ["reject-publish", "reject-publish-dlx"]}
+AT_LEAST_ONCE = {"dead-letter-strategy": ["at-least-once"], "overflow": ["reject-publish"]}
+#: Some rules act only together, or after several steps, and would hardly ever do so by chance. So seeds take turns to favour a type of queue, some rules, and
+#: the kind of policy that sets them; without one, arguments do.
+THEMES = [
+    ("quorum", {"delivery-limit": [0]}, USERS),
+    ("classic", REJECTING, USERS),
+    ("classic", REJECTING, OPERATORS),
+    ("classic", {}, None),
+    ("quorum", {"delivery-limit": [0]}, OPERATORS),
+    ("quorum", AT_LEAST_ONCE, None),
+    ("quorum", AT_LEAST_ONCE, USERS),
+    ("classic", {"dead-letter-exchange": EXCHANGES}, USERS),
+    ("classic", {}, None),
+    ("classic", {}, None),
+]
+NO_COUNTS = [-1, "5", 1.5, True]
+TOO_LONG_MS = 315_360_000_001
+#: Values that are invalid, or belong to one type of queue, to streams or to nothing. The brokers alone judge them.
+ODD_RULES = {
+    "max-length": NO_COUNTS,
+    "max-length-bytes": NO_COUNTS,
+    "message-ttl": [*NO_COUNTS, TOO_LONG_MS],
+    "expires": [*NO_COUNTS, 0, TOO_LONG_MS],
+    "overflow": ["other", 1],
+    "dead-letter-exchange": [1],
+    "dead-letter-routing-key": [1, "a"],
+    "dead-letter-strategy": ["other", 1, "at-most-once"],
+    "delivery-limit": [-1, 1],
+    "max-priority": [*NO_COUNTS, 0, 5, 256],
+    "single-active-consumer": ["true", 1, False],
+    "queue-type": ["other", 1],
+    "queue-leader-locator": ["other", 1, "balanced"],
+    "queue-master-locator": ["min-masters"],
+    "queue-mode": ["lazy"],
+    "queue-version": [2, 3, "2"],
+    "quorum-initial-group-size": [-1, 0, 1, "3"],
+    "max-in-memory-length": [-1, 5],
+    "max-in-memory-bytes": [-1, 5],
+    "max-age": ["1h"],
+    "stream-max-segment-size-bytes": [1000],
+    "initial-cluster-size": [1],
+    "unknown": [1],
+}
+ODD = [{key: value} for key, values in ODD_RULES.items() for value in values]
+#: Rules and flags. Each has one oddity: of two, a broker may name either.
+ODD_DECLARES = [(odd, {}) for odd in ODD] + [({}, flags) for flags in ({"durable": False}, {"exclusive": True}, {"auto_delete": True})]
 PROPERTIES = {"expiration": ["0", str(SHORT_MS), str(LONG_MS)], "priority": [0, 1, 3, 9]}
 #: Every exchange leads to this queue as well, so that each death is seen.
 WITNESS = "witness"
@@ -72,12 +123,14 @@ class Client:
         return ch
 
     def take(self, method, *arguments):
-        """A step's answer, or its refusal with the first clause of the text."""
+        """A step's answer, or its refusal: with the whole text of an invalid argument, else with the first clause."""
         try:
             return getattr(self, method)(*arguments)
         except ChannelClosed as refusal:
             self.channels = {name: self.open(name) if ch.number in self.connection.channel_closed else ch for name, ch in self.channels.items()}
-            return refusal.code, re.split("[:.] ", refusal.text)[0]
+            return refusal.code, refusal.text if " - invalid " in refusal.text else re.split("[:.] ", refusal.text)[0]
+        except ApiError as refusal:
+            return refusal.status
 
     def come_to_rest(self, model):
         """Waits for all that the model expects; the deliveries by their consumers, and the dead letters by their queues."""
@@ -111,7 +164,11 @@ class Client:
         return observed(message)
 
     def with_names(self, rules):
-        return {key: self.named(value) if key.startswith("dead-letter") else value for key, value in rules.items()}
+        names = ("dead-letter-exchange", "dead-letter-routing-key")
+        return {key: self.named(value) if key in names and isinstance(value, str) else value for key, value in rules.items()}
+
+    def arguments(self, rules):
+        return {f"x-{key}": value for key, value in self.with_names(rules).items()}
 
     @contextlib.contextmanager
     def spare_channel(self):
@@ -123,9 +180,15 @@ class Client:
 
     def declare(self, queue, rules):
         with self.spare_channel() as ch:
-            ch.queue_declare(self.named(queue), arguments={f"x-{key}": value for key, value in self.with_names(rules).items()})
+            ch.queue_declare(self.named(queue), arguments=self.arguments(rules))
         with contextlib.suppress(ChannelClosed):  # it may have expired already
             self.bind(queue)
+
+    def try_declare(self, queue, rules, flags):
+        with self.spare_channel() as ch:
+            ch.queue_declare(self.named(queue), arguments=self.arguments(rules), **flags)
+            if queue not in QUEUES:
+                ch.queue_delete(self.named(queue))
 
     def bind(self, queue):
         with self.spare_channel() as ch:
@@ -135,9 +198,14 @@ class Client:
     def delete(self, queue):
         return self.witness.queue_delete(self.named(queue)).message_count
 
-    def policy(self, queue, rules):
+    def policy(self, kind, queue, rules):
+        if not rules:
+            return self.api.delete(kind, "/", self.named(queue))
         policy = {"pattern": f"^{self.named(queue)}$", "apply-to": "queues", "definition": self.with_names(rules)}
-        return self.api.put("policies", "/", self.named(queue), body=policy)
+        return self.api.put(kind, "/", self.named(queue), body=policy)
+
+    def try_policy(self, kind, rules):
+        return self.policy(kind, "nowhere", rules)
 
     def purge(self, queue):
         with self.spare_channel() as ch:
@@ -187,20 +255,42 @@ class Client:
         self.channels[channel] = self.open(channel)
 
 
-def draw(rng, model):
+def draw(rng, model, theme):
     """The name of a step, with its arguments."""
+    favoured_type, favoured_rules, favoured_policy = theme
+    # Other rules would mostly act before the favoured ones, or win over them.
+    share = 0.4 if favoured_rules else 1
 
     def some(choices, chance=0.25):
         return {key: rng.choice(values) for key, values in choices.items() if rng.random() < chance}
 
     def new_rules():
-        kind = rng.choice(["classic", "classic", "quorum"])
-        return {"queue-type": kind, "dead-letter-exchange": rng.choice([BY_KEY] * 3 + [*FANOUTS]), **some(RULES), **some(OF_TYPES[kind], 0.4)}
+        kind = rng.choice([favoured_type] * (4 if favoured_rules else 1) + [*OF_TYPES])
+        exchange = some({"dead-letter-exchange": EXCHANGES}, 0.3 if "dead-letter-exchange" in favoured_rules else 0.8)
+        key = some({"dead-letter-routing-key": KEYS}) if exchange else {}
+        favoured = some(favoured_rules, 1) if kind == favoured_type and not favoured_policy else {}
+        return {"queue-type": kind, **exchange, **key, **some(RULES, 0.25 * share), **some(OF_TYPES[kind], 0.4 * share), **favoured}
+
+    def policy(kind=None):
+        kind = kind or rng.choice([USERS, USERS, OPERATORS])
+        rules = some(RULES, 0.25 * share) | some(DELIVERY_LIMIT, 0.2 * share)
+        if kind == USERS:
+            rules |= some({"dead-letter-exchange": EXCHANGES}, 0.5) | some({"dead-letter-routing-key": KEYS}) | some(STRATEGY, 0.1 * share)
+        if kind == favoured_policy:
+            rules |= some(favoured_rules, 1)
+        return "policy", kind, queue, {} if model.policies[queue][kind] and rng.random() < 0.2 else rules
+
+    def odd_declare():
+        odd, flags = rng.choice(ODD_DECLARES)
+        if queue in model.queues and rng.random() < 0.4:
+            return "try_declare", queue, rules | odd, flags
+        return "try_declare", f"odd{model.steps}", {"queue-type": rng.choice([*OF_TYPES]), **some(RULES), "expires": LONG_MS, **odd}, flags
 
     queue, channel = rng.choice(QUEUES), rng.choice([CONFIRMED, *CHANNELS])
-    policy = ("policy", queue, {"expires": LONG_MS, **some(RULES)})
     if queue not in model.queues and rng.random() < 0.9:
-        return policy if rng.random() < 0.3 else ("declare", queue, new_rules())
+        if favoured_policy and not model.policies[queue][favoured_policy]:
+            return policy(favoured_policy)
+        return policy() if rng.random() < 0.3 else ("declare", queue, new_rules())
     rules = model.queues[queue].arguments if queue in model.queues else new_rules()
     body = str(model.steps).encode().ljust(rng.randrange(2, 20))
     others = rng.sample([key for key in KEYS if key != queue], 3)
@@ -209,13 +299,15 @@ def draw(rng, model):
     weighted = [
         (30, lambda: ("publish", channel, queue, body, {"delivery_mode": 2, "headers": copies, **some(PROPERTIES)})),
         (10, lambda: ("get", channel, queue, rng.random() < 0.2)),
-        (25 * bool(held), lambda: ("settle", channel, rng.choice(held).name, rng.choice(["ack", "requeue", "discard", "discard"]))),
+        (25 * bool(held), lambda: ("settle", channel, rng.choice(held).name, rng.choice(["ack", "requeue", "requeue", "discard", "discard"]))),
         (5 * bool(held), lambda: ("settle", channel, None, rng.choice(["ack", "requeue", "discard"]))),
         (7, lambda: ("consume", channel, queue, f"c{model.steps}", rng.choice([1, 1, 1, 2, 2, 3, None]), rng.choice([-1, 0, 0, 5]), rng.random() < 0.1)),
         (len(consumers), lambda: ("cancel", (consumer := rng.choice(consumers)).channel, consumer.tag)),
         (4 * len(model.uncommitted_publishes + model.uncommitted_settlements), lambda: (rng.choice(["commit"] * 4 + ["rollback"]),)),
         (2, lambda: ("reopen", channel)),
-        (2, lambda: policy),
+        (4, policy),
+        (6, odd_declare),
+        (2, lambda: ("try_policy", rng.choice(POLICIES), rng.choice(ODD))),
         (2, lambda: ("declare", queue, rng.choice([rules, rules | some(RULES), new_rules()]))),
         (1, lambda: (rng.choice(["purge", "delete"]), queue)),
     ]
@@ -236,7 +328,7 @@ def steps(seed):
         return False
 
     while model.steps < STEPS:
-        if is_taken(step := draw(rng, model)):
+        if is_taken(step := draw(rng, model, THEMES[seed % len(THEMES)])):
             yield step, model
     for name, queue in list(model.queues.items()):
         for _ in queue.ready:
@@ -248,6 +340,16 @@ def steps(seed):
 def brokers(tmp_path_factory):
     with own_rabbitmq("4.2.5", tmp_path_factory.mktemp("rabbitmq")) as rabbit, own_cluster(tmp_path_factory.mktemp("warren")) as cluster:
         yield [((HOST, rabbit.amqp), rabbit.api), (cluster.amqp(1), cluster.api(2))]
+
+
+@pytest.mark.parametrize("kind", OF_TYPES)
+def test_odd_declares_are_answered_as_on_rabbitmq(brokers, kind):
+    """Each one by itself: ten seeds draw only some."""
+    rabbit, warren = (Client(address, api, kind) for address, api in brokers)
+    with rabbit.connection, warren.connection:
+        for number, (odd, flags) in enumerate(ODD_DECLARES):
+            step = "try_declare", f"odd{number}", {"queue-type": kind, **odd}, flags
+            assert warren.take(*step) == rabbit.take(*step), step
 
 
 @pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
