@@ -2,28 +2,46 @@
 
 Run it on an idle machine, after a release build:
 
-    target/venv/bin/python tests/blackbox/measure_deadlines.py
+    target/venv/bin/python tests/blackbox/measure_deadlines.py [PART…]
 
-One node gets a million small messages: without deadlines, with different ones, and with different
-ones under `x-expiry: exact`. It is killed and started. Then a policy makes them all expire at once,
-while another queue's confirms are timed. Last, larger messages come due in any order.
+It has three parts, and runs all unless some are named:
+
+- `lives`: one node gets a million small messages: without deadlines, with different ones, and with
+  different ones under `x-expiry: exact`. It is killed and started. Then a policy makes them all
+  expire at once, while another queue's confirms are timed.
+- `delays`: it gets a million with different delays, and is killed. One more comes due before it is
+  started.
+- `order`: larger messages come due in any order.
 """
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Callable
+from typing import Callable, Iterator
 
-from amqp import Connection
+from amqp import Connection, V
 from own import OwnCluster, own_cluster
+from targets import eventually
 
 MESSAGES, JITTERED, BATCH = 1_000_000, 150_000, 10_000
 MEMORY_MARK_MB, RESTART_MARK_S, CONFIRM_MARK_MS = 60, 0.5, 50
 # So many that some of them share the lane of the queue that expires.
 OTHERS = [f"other{number}" for number in range(12)]
+HOUR_MS, DUE_MS = 3_600_000, 2000
+
+
+@contextlib.contextmanager
+def one_node() -> Iterator[OwnCluster]:
+    with tempfile.TemporaryDirectory() as folder, own_cluster(Path(folder), size=1) as cluster:
+        yield cluster
+
+
+def memory_mb(cluster: OwnCluster) -> float:
+    return cluster.api(1).get("nodes", "node1")["mem_used"] / 1e6
 
 
 def fill(cluster: OwnCluster, expiry: str | None) -> float:
@@ -31,12 +49,27 @@ def fill(cluster: OwnCluster, expiry: str | None) -> float:
     with Connection(cluster.amqp(1), timeout=60) as connection:
         channel = connection.channel()
         channel.queue_declare("q", arguments={"x-expiry": expiry or "head"})
-        lives = [{"expiration": str(3_600_000 + number * 7919 % 1_000_000)} if expiry else {} for number in range(BATCH)]
+        lives = [{"expiration": str(HOUR_MS + number * 7919 % 1_000_000)} if expiry else {} for number in range(BATCH)]
         frames = b"".join(channel.publish_bytes("", "q", bytes(16), properties=life) for life in lives)
         for _ in range(MESSAGES // BATCH):
             connection.send_raw(frames)
         assert channel.exists("q").message_count == MESSAGES
-    return cluster.api(1).get("nodes", "node1")["mem_used"] / 1e6
+    return memory_mb(cluster)
+
+
+def fill_delayed(cluster: OwnCluster) -> float:
+    """No two delays are the same, and they come in no order. Returns the node's memory in MB."""
+    with Connection(cluster.amqp(1), timeout=60) as connection:
+        channel = connection.channel()
+        channel.queue_declare("q")
+        # Encoding a million publishes would take longer than all the rest.
+        head, tail = channel.publish_bytes("", "q", bytes(16), headers={"x-delivery-delay": V("I", HOUR_MS)}).split(HOUR_MS.to_bytes(4, "big"))
+        for first in range(0, MESSAGES, BATCH):
+            delays_ms = (HOUR_MS + number * 7919 % MESSAGES for number in range(first, first + BATCH))
+            connection.send_raw(b"".join(head + delay.to_bytes(4, "big") + tail for delay in delays_ms))
+        assert channel.exists("q").message_count == 0
+    eventually(lambda: cluster.api(1).get("queues", "/", "q")["messages"] == MESSAGES, 60, "all messages wait")
+    return memory_mb(cluster)
 
 
 def restart_s(cluster: OwnCluster) -> float:
@@ -47,6 +80,25 @@ def restart_s(cluster: OwnCluster) -> float:
     with Connection(cluster.amqp(1)) as connection:
         assert connection.channel().get("q", no_ack=True)
         return time.monotonic() - begun
+
+
+def restart_delayed_s(cluster: OwnCluster) -> float:
+    """From the start of the process to a message that came due while the node was down."""
+    with Connection(cluster.amqp(1)) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        assert channel.routed("", "q", b"due", headers={"x-delivery-delay": DUE_MS})
+    cluster.kill(1)
+    time.sleep(DUE_MS / 1000)  # its delay goes by
+    begun = time.monotonic()
+    cluster.start(1)
+    with Connection(cluster.amqp(1), timeout=60) as connection:
+        channel = connection.channel()
+        channel.consume("q", no_ack=True)
+        assert channel.deliveries(1)[0].body == b"due"
+        seconds = time.monotonic() - begun
+    eventually(lambda: cluster.api(1).get("queues", "/", "q")["messages"] == MESSAGES, 60, "the others still wait")
+    return seconds
 
 
 def slowest_confirm_ms(cluster: OwnCluster, act: Callable[[], object], seconds: float, left: int) -> float:
@@ -76,8 +128,8 @@ def in_any_order_ms(cluster: OwnCluster) -> float:
         with Connection(cluster.amqp(1), timeout=60) as connection:
             channel = connection.channel()
             channel.queue_declare("q")
-            delays = [{"x-delivery-delay": 4000 + number * 7919 % 5003} for number in range(BATCH)]
-            frames = b"".join(channel.publish_bytes("", "q", bytes(1024), headers=delay) for delay in delays)
+            headers = [{"x-delivery-delay": 4000 + number * 7919 % 5003} for number in range(BATCH)]
+            frames = b"".join(channel.publish_bytes("", "q", bytes(1024), headers=each) for each in headers)
             for _ in range(JITTERED // BATCH):
                 connection.send_raw(frames)
             channel.exists("q")
@@ -85,18 +137,41 @@ def in_any_order_ms(cluster: OwnCluster) -> float:
     return slowest_confirm_ms(cluster, delay, 11, JITTERED)
 
 
-def main() -> int:
+def lives() -> bool:
+    """Like the other parts, it prints its figures and returns whether a mark is missed."""
     plain_mb, missed = None, False
     for expiry in (None, "head", "exact"):
-        with tempfile.TemporaryDirectory() as folder, own_cluster(Path(folder), size=1) as cluster:
+        with one_node() as cluster:
             memory, restart, confirm = fill(cluster, expiry), restart_s(cluster), at_once_ms(cluster)
         plain_mb = plain_mb or memory
         print(f"{expiry or 'no deadlines'}: {memory - plain_mb:+.0f} MB, restart in {restart:.2f} s, slowest confirm {confirm:.0f} ms")
         missed |= memory - plain_mb > MEMORY_MARK_MB or restart > RESTART_MARK_S or confirm > CONFIRM_MARK_MS
-    with tempfile.TemporaryDirectory() as folder, own_cluster(Path(folder), size=1) as cluster:
+    return missed
+
+
+def delays() -> bool:
+    with one_node() as cluster:
+        plain_mb, plain_s = fill(cluster, None), restart_s(cluster)
+    with one_node() as cluster:
+        memory, restart = fill_delayed(cluster), restart_delayed_s(cluster)
+    print(f"different delays: {memory - plain_mb:+.0f} MB, restart in {restart:.2f} s; without them {plain_mb:.0f} MB and {plain_s:.2f} s")
+    return memory - plain_mb > MEMORY_MARK_MB or restart > RESTART_MARK_S
+
+
+def order() -> bool:
+    with one_node() as cluster:
         confirm = in_any_order_ms(cluster)
     print(f"{JITTERED} delays of 1 KiB in any order: slowest confirm {confirm:.0f} ms")
-    return int(missed or confirm > CONFIRM_MARK_MS)
+    return confirm > CONFIRM_MARK_MS
+
+
+def main() -> int:
+    parts = {part.__name__: part for part in (lives, delays, order)}
+    chosen = sys.argv[1:] or list(parts)
+    if not set(chosen) <= set(parts):
+        sys.exit(f"the parts are: {', '.join(parts)}")
+    missed = [parts[name]() for name in chosen]
+    return int(any(missed))
 
 
 if __name__ == "__main__":
