@@ -157,7 +157,7 @@ impl Foreground {
 }
 
 /// The server as it is without a configuration: a node of its own on node 1's ports, with its data beside whoever has started it.
-fn bare(repository: &Repository) -> Result<()> {
+pub(super) fn bare(repository: &Repository) -> Result<()> {
     let folder = repository.target().join("bare");
     if folder.exists() {
         fs::remove_dir_all(&folder)

@@ -8,6 +8,7 @@ mod beside;
 mod blackbox;
 mod cluster;
 mod crash;
+mod install;
 mod python;
 mod released;
 mod rooms;
@@ -87,6 +88,8 @@ enum Step {
     Crash,
     /// The crash test against a server with a planted bug, which it must find.
     CrashFinds,
+    /// `cargo install --git`, and a node of what it has installed.
+    Install,
     /// The simulator: two minutes of seeds that are drawn from the commit's id, and some planted
     /// bugs until each is found; less where `--limit` is near.
     Fresh,
@@ -108,8 +111,8 @@ const PREPARING: [Step; 3] = [Step::Released, Step::Programs, Step::Timed];
 const WAITING: [Step; 3] = [Step::Blackbox, Step::Cluster, Step::Crash];
 /// These run beside them, on the processor time that they leave.
 const BESIDE: [Step; 3] = [Step::Compile, Step::Simulate, Step::Fresh];
-/// These need what is compiled meanwhile.
-const LAST: [Step; 3] = [Step::Unit, Step::Doc, Step::CrashFinds];
+/// These need what is compiled meanwhile, or the ports.
+const LAST: [Step; 4] = [Step::Unit, Step::Doc, Step::CrashFinds, Step::Install];
 
 impl Step {
     fn run(self, repository: &Repository, arguments: &Arguments, limit: Limit) -> Result<()> {
@@ -147,6 +150,7 @@ impl Step {
             Self::Blackbox => blackbox::run(repository, &arguments.pytest),
             Self::Crash => crash::run(repository, &arguments.crash),
             Self::CrashFinds => crash::finds_a_planted_bug(repository),
+            Self::Install => install::check(repository),
             Self::Fresh => simulations::fresh(repository, limit),
         }
     }
@@ -230,7 +234,7 @@ impl Checks<'_> {
             return Ok(());
         }
         let mut simulator = self.beside(&BESIDE)?;
-        let result = self.steps(&[WAITING, LAST].concat());
+        let result = self.steps(&[&WAITING[..], &LAST].concat());
         let begin = simulator.began();
         // A failure stays at the end of the output, where people look for it.
         let simulated = if self.is_over() {
