@@ -1,7 +1,8 @@
 //! The trial of `x-consumer-disconnected-timeout`: a consumer holds a message for a while, and if
 //! its node is killed meanwhile, a client at another node looks for that message.
 //!
-//! It does not come early while the queue's leader stays, since only that one knows who held it.
+//! It does not come early while that node stays away and the queue keeps its leader, which alone
+//! knows who held it.
 
 use super::{Outcome, POLL, Trial};
 use crate::client::{Client, Event, Failure};
@@ -37,7 +38,7 @@ pub(super) async fn hold(trial: &Trial, worker: &mut Worker) -> Outcome {
         Err(Failure::Lost(_)) => oracle.killed(holder.node()),
         Err(failure) => return Err(failure),
     };
-    let (Some(killed), Some((node, term))) = (killed, leader) else {
+    let (Some(killed), Some((node, _))) = (killed, leader) else {
         return Ok(());
     };
     let deadline = Deadline {
@@ -48,8 +49,8 @@ pub(super) async fn hold(trial: &Trial, worker: &mut Worker) -> Outcome {
     let other = worker.node_other_than(holder.node());
     let mut witness = worker.connect_to(other).await?;
     let has_come = look_for(trial, &mut witness, &deadline).await?;
-    if has_come && leader_of(trial) == Some((node, term)) && !oracle.was_faulted_since(node, since)
-    {
+    let is_led_alike = leader_of(trial) == leader && !oracle.was_faulted_since(node, since);
+    if has_come && is_led_alike && oracle.killed(holder.node()) == Some(killed) {
         trial.judge(deadline.came(EVENT, oracle.now()));
     }
     witness.close().await
