@@ -13,29 +13,8 @@
 //! failed write, also for want of room, nothing is written until the folder is opened again.
 //!
 //! Memory: the tail cache of [`Settings`], the batch that is being written, and 16 bytes an entry that is on disk.
-//!
-//! # Measured
-//! `examples/log_append.rs`, whole process with the load generator, on the machine below under other load. In memory: entries of
-//! 1 KiB, one group, batches of 1 / 32 / 256 / 1024: 57k / 551k / 1.03 M / 1.12 M entries/s at half a core; 64 groups, one entry an
-//! append: 302k. On the disk: 64 groups, batches of 32: 300-406k/s at 0.3 core (through RocksDB: 129-192k/s); entries of
-//! 256 KiB: 380 MiB/s at 0.46 core. Opening 2 GiB, file cache warm: entries of 1 KiB 44-73 ms, of 256 KiB 1-30 ms.
-//! Segments filled with zeros beforehand sync no faster than reserved ones.
-//!
-//! # Why not a library
-//! TiKV's `raft-engine` 0.4.2 was measured beside a plain preallocated file (`fallocate`, `pwritev`, `fdatasync`; two shared
-//! cores, a busy disk with syncs of 0.5 to 2 ms), entries of 1 KiB, one sync a batch, entries/s:
-//!
-//! | batch | 1 | 32 | 256 | 1024 |
-//! |---|---|---|---|---|
-//! | raft-engine | 0.5-1.2k | 8-18k | 61-173k | 266-583k |
-//! | plain file | 0.5-1.4k | 16-62k | 92-267k | 266-705k |
-//! | raft-engine in memory | 328-346k | 0.8-1.3 M | 1.2-1.6 M | 1.4-1.7 M |
-//! | plain file in memory | 585-609k | 0.8 M | 0.8 M | 0.9-1.0 M |
-//!
-//! It opens 2 GiB of entries of 1 KiB in 0.3 to 1.3 s and of 256 KiB in 15 to 32 ms, and would be fast enough. It is not used
-//! because it panics when a sync fails, where this node must refuse writes and say why; cuts a synced frame that has rotted at
-//! the end off in silence; takes entries as protobuf messages, copied twice on the way in and once on the way out; cannot
-//! truncate without appending; and gives nothing to readers before it is synced.
+//! Segments filled with zeros beforehand sync no faster than reserved ones. `crates/decisions.md`
+//! says why no library does this; `examples/log_append.rs` measures it.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
