@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use warren_storage::Storage;
 use warren_storage::memory::Disk;
 
 use super::world::{DEADLINE, World, declared, eventually, has_queue};
@@ -120,6 +121,11 @@ async fn copies_that_have_taken_part_stay_older_after_their_next_start() {
     let copies = ["a", "b"].map(|name| (name, world.copy(name)));
     declared(world.at("a"), "after").await;
     tokio::time::sleep(TOLD).await;
+    let log_of_c = |world: &World| {
+        let bounds = world.copy("c").open().log().bounds(0).unwrap();
+        (world.at("c").status().term, bounds.last)
+    };
+    let newer = log_of_c(&world);
     for name in NAMES {
         world.power_off(name).await;
     }
@@ -127,20 +133,24 @@ async fn copies_that_have_taken_part_stay_older_after_their_next_start() {
         world.restore(name, copy).await;
     }
     world.all_routable().await;
-    declared(world.at("a"), "instead").await;
+    for name in ["instead", "and", "more"] {
+        declared(world.at("a"), name).await;
+    }
     tokio::time::sleep(TOLD).await;
     world.start("c").await;
     for name in ["a", "b"] {
         world.is_older(name, true).await;
         world.at(name).take_back_editions().await.unwrap();
     }
+    // Their leader's heartbeats go on until it is started again.
+    tokio::time::sleep(NOTICED).await;
     for name in ["a", "b"] {
         world.power_off(name).await;
         tokio::time::sleep(NOTICED).await;
         world.start(name).await;
         world.is_older(name, false).await;
     }
-    assert!(has_queue(world.at("c"), "after") && !has_queue(world.at("c"), "instead"));
+    assert_eq!(log_of_c(&world), newer);
 }
 
 /// Two of three that all lost their power at once need not wait for the third: they were in touch
