@@ -1,6 +1,6 @@
 //! A session's requests and consumers when the owner of their queue is lost or changes.
 
-use super::{ATTACHMENT_SHIFT, Asked, Attachment, Client, Then};
+use super::{ATTACHMENT_SHIFT, Asked, Attachment, Client, Repeats, Then};
 use crate::node::COMMAND_DEADLINE;
 use crate::wire::{Age, Ask};
 use std::collections::BTreeMap;
@@ -167,6 +167,7 @@ impl Client {
                 Asked {
                     to: None,
                     sent: false,
+                    repeats: Repeats::default(),
                     channel: 0,
                     queue,
                     ask,

@@ -346,6 +346,7 @@ impl Host for Client {
                     consumes: true,
                     term: 0,
                     settles_itself,
+                    got: (0, 0),
                 };
                 self.attachments.insert(consumer, attachment);
                 self.ask(
@@ -397,6 +398,7 @@ impl Host for Client {
                     consumes: false,
                     term: 0,
                     settles_itself: false,
+                    got: (0, 0),
                 });
                 let takes = no_ack && matches!(queue.place, Place::Shard(_));
                 // Leaders of older releases would not look after a message that it holds.

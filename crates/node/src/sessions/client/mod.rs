@@ -9,6 +9,7 @@ mod failover;
 mod host;
 mod locks;
 mod publish;
+mod repeats;
 mod requests;
 mod transactions;
 
@@ -25,6 +26,7 @@ use crate::sessions::replies::ReplyAddress;
 use crate::wire::{Ask, Call, ConsumerCall, Deliveries, ToOwner};
 use bytes::Bytes;
 use hashbrown::HashMap;
+use repeats::Repeats;
 pub(crate) use requests::changed;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -79,6 +81,8 @@ struct Attachment {
     /// Of a replicated queue, by a consumer that does not acknowledge: what was written to the client is acknowledged for it, so that a leader that dies does
     /// not take along the knowledge that it was delivered.
     settles_itself: bool,
+    /// Of a getter: the request that was last answered with a message, and that one's position.
+    got: (u64, u64),
 }
 
 impl Attachment {
@@ -95,6 +99,7 @@ struct Asked {
     to: Option<Address>,
     /// It has been on its way to an owner.
     sent: bool,
+    repeats: Repeats,
     channel: u16,
     queue: QueueRef,
     ask: Ask,

@@ -1,7 +1,8 @@
 //! Requests of a session that queue owners answer.
 
 use super::{
-    ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, OWN_REQUEST, RETRY_PAUSE, Take, Then,
+    ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, OWN_REQUEST, RETRY_PAUSE, Repeats, Take,
+    Then,
 };
 use crate::node::COMMAND_DEADLINE;
 use crate::node::directory::owners::Address;
@@ -110,10 +111,15 @@ impl Client {
         if self.fences.iter().any(|f| f.open.contains_key(&id)) {
             return self.pass_fences(session, |open, _| open == id);
         }
+        let (id, repeat) = Repeats::split(id);
         let Some(mut asked) = self.asked.remove(&id) else {
             if let Answer::Got { deliveries, .. } = answer {
-                self.give_back_unwanted(session, &deliveries);
+                self.give_back_unwanted(id, &deliveries);
             }
+            return;
+        };
+        let Some(answer) = asked.repeats.answered(&asked.ask, repeat, answer) else {
+            self.asked.insert(id, asked);
             return;
         };
         match (answer, &asked.then) {
@@ -164,6 +170,9 @@ impl Client {
                     self.asked.insert(id, asked);
                     return;
                 }
+                if let Some(attachment) = self.attachments.get_mut(&item.consumer) {
+                    attachment.got = (id, item.position);
+                }
                 if matches!(asked.then, Then::Take) {
                     let take = Take {
                         channel: asked.channel,
@@ -207,18 +216,14 @@ impl Client {
 
     /// A get that is asked again over a new link may be answered twice. The second message would
     /// be held for as long as the channel lasts, though its client never sees it.
-    fn give_back_unwanted(&mut self, session: &Session, deliveries: &Deliveries) {
+    fn give_back_unwanted(&mut self, id: u64, deliveries: &Deliveries) {
         for item in &deliveries.items {
-            let Some(attachment) = self.attachments.get(&item.consumer) else {
-                continue;
-            };
-            let position = item.position | attachment.count << ATTACHMENT_SHIFT;
-            // An earlier leader's deliveries are void, and both answers may bring the same message.
-            let mut is_void = deliveries.term < attachment.term;
-            session.each_held(|consumer, held, _| {
-                is_void |= (consumer, held) == (item.consumer, position)
-            });
-            if !is_void {
+            // An earlier leader's deliveries are void, and both answers may bring one message.
+            if let Some(attachment) = self.attachments.get(&item.consumer)
+                && deliveries.term >= attachment.term
+                && attachment.got != (id, item.position)
+            {
+                let position = item.position | attachment.count << ATTACHMENT_SHIFT;
                 self.settle(item.consumer, position, Settlement::Requeue);
             }
         }
@@ -298,6 +303,7 @@ impl Client {
         let asked = Asked {
             to: None,
             sent: false,
+            repeats: Repeats::default(),
             channel,
             queue,
             ask,
@@ -388,9 +394,12 @@ impl Client {
         }
         self.publisher.make_known_to(address);
         self.state_terms(address, &asked);
+        if asked.sent {
+            asked.repeats.count(&asked.ask);
+        }
         let question = Question {
             session: self.id,
-            id,
+            id: asked.repeats.id(id),
             queue: asked.queue.id,
             ask: asked.ask.clone(),
         };
