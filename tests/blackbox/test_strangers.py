@@ -109,17 +109,22 @@ def own_data(cluster, name):
     return stranger, identity
 
 
-def test_a_node_that_ran_alone_under_another_name_says_so(cluster):
-    """The package's own configuration was started once, before the cluster's was put in its place."""
-    stranger, _ = own_data(cluster, "alone")
-    stranger.name = "renamed"
-    cluster.configure(stranger)
-    stranger.start()
+@pytest.mark.parametrize("names", ["a", "abc"])
+def test_a_node_that_ran_alone_takes_a_new_name_and_new_peers(cluster, names):
+    """The package's own configuration was started once before the cluster's was put in place."""
+    first, identity = own_data(cluster, f"alone-{names}")
+    first.name = "a"
+    nodes = [first, *(cluster.stranger(name) for name in names[1:])]
     try:
-        assert stranger.process.wait(20) == 69
-        assert 'the data folder belongs to node "alone", which has run alone' in stranger.log
+        for node in nodes:
+            cluster.configure(node, {peer.name: peer.quic for peer in nodes})
+            node.start()
+        for node in nodes:
+            eventually(node.healthy, 20, f"{node.name} serves")
+            assert node.api().get("cluster")["cluster"] == identity
     finally:
-        stranger.stop()
+        for node in nodes:
+            node.stop()
 
 
 @pytest.mark.parametrize("name", ["node1", "node3"])

@@ -148,15 +148,17 @@ impl Machine {
         self.position.lock().write(&*self.state)
     }
 
-    /// The names of the group's members, and whether they vote. None before it is founded.
-    pub(crate) fn members(&self) -> BTreeMap<String, bool> {
+    /// The names of the group's members, and whether they vote. None before it is founded. This
+    /// node stands under its name of now, or it would wait for the word of its former self.
+    pub(crate) fn members(&self, own: &str) -> BTreeMap<String, bool> {
         let position = self.position.lock();
         let membership = position.membership.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let mut members = BTreeMap::new();
         for (node, member) in membership.nodes() {
             // One that replaces another has its name.
-            *members.entry(member.name.clone()).or_default() |= voters.contains(node);
+            let name = if *node == self.me { own } else { &member.name };
+            *members.entry(name.to_owned()).or_default() |= voters.contains(node);
         }
         members
     }

@@ -139,7 +139,7 @@ impl Metadata {
         if config.knows < Level::EDITIONS {
             editions.trust();
         } else {
-            let mut members = machine.members();
+            let mut members = machine.members(&config.name);
             if members.is_empty() {
                 members.extend(config.names().into_iter().map(|name| (name, false)));
             }

@@ -76,11 +76,6 @@ pub enum NodeError {
         /// Which record.
         what: &'static str,
     },
-    /// The data is that of a node that ran alone under another name, so no cluster can form.
-    #[error(
-        "the data folder belongs to node \"{0}\", which has run alone: empty it, which deletes its queues, or give this node that name"
-    )]
-    RanAlone(String),
     /// The metadata group cannot be opened.
     #[error(transparent)]
     Metadata(#[from] OpenError),

@@ -131,13 +131,6 @@ impl Node {
         let metadata = Metadata::open(group, editions, wiring.clone()).await?;
         let cluster = {
             let table = metadata.table().read();
-            if let Some(own) = table.node(id)
-                && own.name != config.name
-                && table.nodes().count() == 1
-                && config.peers.len() > 1
-            {
-                return Err(NodeError::RanAlone(own.name.clone()));
-            }
             let _ = node.owners.set(CurrentOwners::new(&table));
             let _ = node.access.roster.set(Roster::new(&table));
             table.cluster()

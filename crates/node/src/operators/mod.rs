@@ -1,7 +1,7 @@
 //! Operators' questions.
 //!
-//! Flow: sessions and lanes count as they work ([`crate::node::counters`]); [`observe`] and [`counts`]
-//! ask all nodes when somebody looks, and [`history`] does so at a steady pace.
+//! Flow: sessions and lanes count as they work ([`crate::node::counters`]); [`observe`] and
+//! [`counts`] ask all nodes when somebody looks, and [`history`] does so at a steady pace.
 
 pub(crate) mod counts;
 pub(crate) mod history;
