@@ -31,6 +31,9 @@ pub struct Violation {
     pub what: String,
 }
 
+/// A leader that has lost its majority gives its term up within this time after that is back.
+const GIVING_UP: Duration = Duration::from_secs(1);
+
 /// A handle of the run's oracle.
 #[derive(Clone)]
 pub struct Oracle {
@@ -447,7 +450,7 @@ impl Oracle {
                     let place = running.iter().find(|(_, node)| node.id() == leader);
                     let led = place.is_some_and(|(node, _)| nodes[*node].faulted < since);
                     // Without a majority nobody leads for long.
-                    !led || faulted(since).count() > 1
+                    !led || faulted(since.saturating_sub(GIVING_UP)).count() > 1
                 })
             };
             self.judge(Moves::NAME, verdict);
