@@ -13,14 +13,17 @@ use crate::run;
 
 /// Installs what builds lack.
 pub fn ensure() -> Result<()> {
-    let (library, present) = (libclang_package(), libclang().is_some());
+    let (library, present) = (
+        libclang_package(),
+        libclang().is_some() && has_own_headers(),
+    );
     packages::ensure(&[
         Need::program("c++", "g++", "a C++ compiler, for RocksDB"),
         // bindgen loads the newest libclang: one without its headers would break `cargo install`,
         // which does not see the checkout's settings.
         Need {
             what: "libclang's own headers",
-            package: library.replace("libclang1-", "libclang-common-") + "-dev",
+            package: headers_of(&library),
             present,
         },
         Need {
@@ -100,6 +103,23 @@ fn libclang() -> Option<PathBuf> {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             is_libclang(&name) && path.exists()
         })
+}
+
+fn headers_of(library: &str) -> String {
+    library.replace("libclang1-", "libclang-common-") + "-dev"
+}
+
+/// Whether the newest libclang that Debian has installed, if any, has its headers.
+fn has_own_headers() -> bool {
+    let format = "${Package} ${db:Status-Status}\n";
+    let listed =
+        run::quietly("dpkg-query", &["-W", "-f", format, "libclang1-*"]).unwrap_or_default();
+    let installed: Vec<&str> = listed
+        .lines()
+        .filter(|line| line.ends_with(" installed"))
+        .collect();
+    newest_libclang(&installed.join("\n"))
+        .is_none_or(|library| Need::package(&headers_of(&library), "").present)
 }
 
 /// Whether bindgen would load a file of this name. It passes over the C++ interface (`libclang-cpp`), which other packages bring along without this one.
