@@ -1,4 +1,5 @@
-//! Remote calls by direct reply-to or by queues: each caller has a connection and one call under way.
+//! Remote calls by direct reply-to or by queues: each caller has a connection and one call under
+//! way.
 //!
 //! The server answers at the first broker; callers are spread over the others, if there are any.
 
