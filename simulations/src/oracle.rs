@@ -65,7 +65,7 @@ pub(crate) struct State {
     pub(crate) holds: Holds,
     pub(crate) inspections: Inspections,
     pub(crate) calm: Calm,
-    moves: Moves,
+    pub(crate) moves: Moves,
     /// Nodes that have served a client since the last fault.
     served: BTreeSet<usize>,
     /// The shared traffic's queues are empty.

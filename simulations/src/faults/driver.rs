@@ -73,6 +73,9 @@ impl Driver {
         self.on.push(fault);
         let until = sim.elapsed() + fault.lasts + AFTERMATH;
         oracle.state().calm.stir(until);
+        if fault.kind == Kind::SlowDisks {
+            oracle.state().moves.disks_are_slow(until);
+        }
         (0..cluster.hosts())
             .filter(|node| fault.touches(*node))
             .for_each(|node| oracle.node_faulted(node, until));

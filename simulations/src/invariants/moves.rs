@@ -1,5 +1,6 @@
 //! The ring moves no more than it must: a shard's leader that has no fault keeps the shard, unless that goes to the leader that it should have, or gets other replicas.
-//! A leader that hands over to one that fails just then has given up its term, and whoever is elected leads.
+//! A leader that hands over to one that fails just then, or is too slow, has given up its term, and
+//! any replica may be elected.
 //!
 //! Fed with what all nodes without a fault agree on, so that one that has not heard of a change yet shows none.
 
@@ -10,9 +11,13 @@ use warren_model::NodeId;
 /// A preference or placement of so long ago may still be followed: shards move a few at a time.
 const FOLLOWED: Duration = Duration::from_secs(12);
 
-/// The known state of the shards, by number.
+/// The known state of the shards.
 #[derive(Debug, Default)]
-pub struct Moves(BTreeMap<u16, Known>);
+pub struct Moves {
+    shards: BTreeMap<u16, Known>,
+    /// Until when all disks are so slow that a hand-over may time out.
+    slow_until: Option<Duration>,
+}
 
 /// A shard, as it is seen.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,8 +45,12 @@ impl Moves {
 
     /// An operator gives a shard to a node, which may lead it then, if only until the next change.
     pub(crate) fn given(&mut self, now: Duration, shard: u16, to: NodeId) {
-        let known = self.0.entry(shard).or_default();
+        let known = self.shards.entry(shard).or_default();
         known.preferred.insert(to, now);
+    }
+
+    pub(crate) fn disks_are_slow(&mut self, until: Duration) {
+        self.slow_until = self.slow_until.max(Some(until));
     }
 
     /// A shard is seen. `had_fault`: whether a node has had one since then, or could do nothing for those of others.
@@ -57,7 +66,7 @@ impl Moves {
             preferred,
             replicas,
         } = seen;
-        let known = self.0.entry(shard).or_default();
+        let known = self.shards.entry(shard).or_default();
         if known.replicas != replicas {
             known.placed = (!known.replicas.is_empty()).then_some(now);
             known.replicas = replicas;
@@ -78,6 +87,7 @@ impl Moves {
             // Faults can hold up a change of replicas for any time.
             || !known.replicas.contains(&before)
             || had_fault(before, last)
+            || (preferred != Some(before) && self.slow_until >= Some(last))
             || known.preferred.iter().any(failed_as_next);
         if may_move {
             return Ok(());
@@ -116,6 +126,18 @@ mod tests {
         moves.check(at(2), 1, seen(B, B), sound).unwrap();
         moves.check(at(3), 0, seen(A, A), sound).unwrap();
         assert!(moves.check(at(4), 0, seen(B, A), sound).is_err());
+    }
+
+    #[test]
+    fn slow_disks_excuse_only_a_leader_that_is_to_hand_over() {
+        let sound = |_, _| false;
+        for (preferred, slow_s, is_excused) in [(C, 5, true), (A, 5, false), (C, 0, false)] {
+            let mut moves = Moves::default();
+            moves.disks_are_slow(at(slow_s));
+            moves.check(at(1), 0, seen(A, preferred), sound).unwrap();
+            let moved = moves.check(at(2), 0, seen(B, preferred), sound);
+            assert_eq!(moved.is_ok(), is_excused);
+        }
     }
 
     #[test]
