@@ -6,6 +6,8 @@ names. Tests share the cluster and nothing else, so they run in any order.
 `--restarts` runs the tests that are fit for it once more in another way: operations are spread over two nodes while the third is restarted again
 and again, each node in its turn (see `restarts`). Not fit are those marked slow, which restart nodes or measure by themselves, and those marked `calm`, with the reason.
 
+`--as-written` gives the scenarios that are cut short for CI their full sizes and durations (see `as_written`).
+
 `--part` runs a part of the tests: most wait more than they work, so that `cargo xtask test` runs those that spread operations over the shared cluster, those that send all
 to one node of another such cluster, those about administration, others that start clusters of their own, and those marked `waiting` side by side. Those marked `alone` would fail for each other's load: they come after.
 Those marked `timed` are a step of their own, beside which not even the simulator runs.
@@ -35,6 +37,7 @@ _restarted = pytest.StashKey[int]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--restarts", action="store_true", help="restart nodes one after the other while the tests that are fit for it run")
+    parser.addoption("--as-written", action="store_true", help="run the scenarios at their full sizes and durations")
     parser.addoption("--part", choices=["shared", "one", "own", "admin", "waiting", "alone", "timed"], help="only the tests of this part")
 
 
@@ -106,6 +109,12 @@ def restarts(request: pytest.FixtureRequest, target: Target) -> Iterator[Restart
     request.config.stash[_restarted] = restarts.count
     assert not restarts.error, restarts.error
     assert restarts.count or request.session.testscollected < 10, "no node was restarted: this run says nothing"
+
+
+@pytest.fixture
+def as_written(request: pytest.FixtureRequest) -> bool:
+    """Whether a scenario is to be as large and as long as it is written, instead of what CI has time for."""
+    return request.config.getoption("as_written")
 
 
 @pytest.fixture

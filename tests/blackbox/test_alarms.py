@@ -75,33 +75,60 @@ def control(connection, seconds=0.5):
     return [event.name for event in connection.inbox[0]]
 
 
-def test_a34_publishers_are_blocked_and_told(cluster, full):
-    """P1 is told once on its first publish and held back, P3 without the capability is held back without a word; declares and acks work; then all goes through, in order."""
+@pytest.fixture
+def consumers(cluster):
+    """K at node 3 and M at node 2, each with a queue of ten messages from before the alarm."""
+    with Connection(cluster.amqp(3), timeout=20) as k, Connection(cluster.amqp(2), timeout=20) as m:
+        with Connection(cluster.amqp(2), timeout=20) as setup:
+            ch = setup.channel()
+            ch.confirm_select()
+            for queue in ("k", "m"):
+                ch.queue_declare(queue)
+                assert all(ch.routed("", queue) for _ in range(10))
+        yield k.channel(), m.channel()
+
+
+def test_a34_publishers_are_blocked_and_told(cluster, consumers, full, as_written):
+    """P1 is told once on its first publish and held back, P2 without the capability is held back without a word; declares work, K drains, and M, which
+    publishes too, gets its messages; then all goes through, in order."""
+    heartbeat, seconds = (5, 60) if as_written else (2, 7)
     without = {**ALL_CAPABILITIES, "connection.blocked": False}
-    p1, p3 = Connection(cluster.amqp(1), heartbeat=2, timeout=20), Connection(cluster.amqp(1), heartbeat=2, timeout=20, capabilities=without)
+    p1 = Connection(cluster.amqp(1), heartbeat=heartbeat, timeout=20)
+    p2 = Connection(cluster.amqp(2), heartbeat=heartbeat, timeout=20, capabilities=without)
     both = Connection(cluster.amqp(1), timeout=20)
     with Connection(cluster.amqp(2)) as setup:
         ch = setup.channel()
-        for queue in ("one", "three"):
+        for queue in ("one", "second"):
             ch.queue_declare(queue)
     channels = []
-    for connection, queue in ((p1, "one"), (p3, "three")):
+    for connection, queue in ((p1, "one"), (p2, "second")):
         ch = connection.channel()
         ch.confirm_select()
         for number in range(20):
             ch.publish("", queue, b"%d" % number, mandatory=True)
         channels.append(ch)
+    k, m = consumers
+    m.confirm_select()
+    m.consume("m")
+    m.publish("amq.direct", "nobody")
+    m.connection.wait(0, "connection.blocked")
+    m.ack(m.deliveries(10)[-1].delivery_tag, multiple=True)
+    k.qos(1)
+    k.consume("k")
+    for _ in range(10):
+        k.ack(k.deliveries(1)[0].delivery_tag)
     # Longer than three heartbeat intervals: both sides keep their connections.
-    end = time.monotonic() + 7
+    end = time.monotonic() + seconds
     while time.monotonic() < end:
-        for connection in (p1, p3):
+        for connection in (p1, p2):
             connection.send_raw(wire.HEARTBEAT)
             connection.pump_for(0.25)
     assert [event.name for event in p1.inbox[0]] == ["connection.blocked"], p1.inbox[0]
     assert p1.inbox[0][0].reason
-    assert list(p3.inbox[0]) == [], "it did not ask to be told"
-    for connection, ch in zip((p1, p3), channels):
+    assert list(p2.inbox[0]) == [], "it did not ask to be told"
+    for connection, ch in zip((p1, p2), channels):
         assert not connection.eof and not connection.closed, "a blocked connection is killed"
+        assert time.monotonic() - connection.heartbeats[-1] < 2 * heartbeat, "its client would take the node for dead"
         assert not connection.inbox[ch.number], f"a blocked publish was answered: {connection.inbox[ch.number]}"
     # Declares work wholly, consumers drain.
     with Connection(cluster.amqp(2)) as other:
@@ -117,12 +144,18 @@ def test_a34_publishers_are_blocked_and_told(cluster, full):
     full()
     assert p1.wait(0, "connection.blocked").name  # the one from above
     p1.wait(0, "connection.unblocked", timeout=10)
-    for ch, queue in zip(channels, ("one", "three")):
+    for ch, queue in zip(channels, ("one", "second")):
         assert set(ch.confirms(range(1, 21), timeout=15).values()) == {"ack"}
         with Connection(cluster.amqp(3)) as other:
             assert other.channel().bodies(queue) == [b"%d" % number for number in range(20)], "in order"
-    assert control(p1) == [] and control(p3) == []
-    for connection in (p1, p3, both):
+    m.connection.wait(0, "connection.unblocked")
+    assert m.confirms([1]) == {1: "ack"}
+    for ch, queue in ((k, "k"), (m, "m")):
+        ch.close()
+        assert ch.connection.channel().exists(queue).message_count == 0, "its acks count"
+        assert not ch.connection.inbox[0]
+    assert control(p1) == [] and control(p2) == []
+    for connection in (p1, p2, both):
         connection.drop()
 
 
@@ -144,14 +177,14 @@ def test_a34_consumers_drain_during_the_alarm(cluster):
     connection.drop()
 
 
-def test_a34_quick_alarms_come_in_pairs(cluster):
+def test_a34_quick_alarms_come_in_pairs(cluster, as_written):
     """The alarm starts and ends several times: a connection that publishes is told in pairs, one at most per edge, and no message is lost."""
     watcher = Connection(cluster.amqp(1), timeout=30)
     ch = watcher.channel()
     ch.confirm_select()
     ch.queue_declare("watched")
-    published = 0
-    for turn in range(5):
+    published, turns = 0, 20 if as_written else 5
+    for turn in range(turns):
         queue, connection = fill(cluster, f"turn{turn}-")
         ch.publish("", "watched", b"%d" % turn, mandatory=True)
         published += 1
@@ -160,9 +193,9 @@ def test_a34_quick_alarms_come_in_pairs(cluster):
         connection.drop()
         assert ch.confirms([published], timeout=15) == {published: "ack"}
     told = control(watcher, 1)
-    assert len(told) <= 2 * 5 and told == ["connection.blocked", "connection.unblocked"] * (len(told) // 2), told
+    assert len(told) <= 2 * turns and told == ["connection.blocked", "connection.unblocked"] * (len(told) // 2), told
     with Connection(cluster.amqp(2)) as other:
-        assert other.channel().bodies("watched") == [b"%d" % turn for turn in range(5)]
+        assert other.channel().bodies("watched") == [b"%d" % turn for turn in range(turns)]
     watcher.drop()
 
 

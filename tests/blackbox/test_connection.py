@@ -15,7 +15,6 @@ from helpers import missing
 from own import own_cluster
 from targets import eventually
 
-SILENCE_S = float(os.environ.get("WARREN_A22_SILENCE_S", "125"))  # the scenario says 180
 SILENT = "3.10.8 says no error before the connection is open but closes the socket after three seconds"
 
 # --- A25: refusals ----------------------------------------------------------------------------------------------------------------
@@ -314,6 +313,7 @@ def silent_with_heartbeats(nodes, seconds):
         ch = other.channel()
         event = eventually(lambda: ch.get("held"), 5)
         assert (event.body, event.redelivered) == (b"m", True)
+    return took
 
 
 def busy_publisher(nodes, seconds):
@@ -350,6 +350,7 @@ def server_traffic(nodes, seconds):
     moments = connection.heartbeats
     gaps = [b - a for a, b in zip(moments, moments[1:])]
     assert max(gaps) <= 3.0, gaps
+    return max(gaps)
 
 
 def half_a_minute(nodes, seconds):
@@ -369,7 +370,7 @@ def one_second(nodes, seconds):
 
 
 @pytest.mark.slow
-def test_a22_heartbeats(nodes):
+def test_a22_heartbeats(nodes, as_written):
     """The client's heartbeat value is used: all the cases side by side, for twelve seconds."""
     cases = [
         silent_without_heartbeats,
@@ -384,6 +385,9 @@ def test_a22_heartbeats(nodes):
         futures = {case.__name__: pool.submit(case, nodes, 12) for case in cases}
     failures = {name: future.exception() for name, future in futures.items() if future.exception()}
     assert not failures, failures
+    if as_written:  # without the allowance for other tests' load
+        assert futures["silent_with_heartbeats"].result() <= 8
+        assert futures["server_traffic"].result() <= 2
 
 
 def trickled(connection, data, piece, pause):
@@ -413,25 +417,25 @@ def fifty_megabytes(cluster, vhost):
         assert connection.channel().get("large").body == body
 
 
-def silent_for_minutes(cluster, vhost):
+def silent_for_minutes(cluster, vhost, seconds):
     """Heartbeat 0: silence for longer than two intervals of the sixty seconds that the server had suggested."""
     with Connection(cluster.amqp(1), vhost=vhost, heartbeat=0) as connection:
         ch = connection.channel()
         ch.queue_declare("silent")
         ch.consume("silent")
-        connection.pump_for(SILENCE_S)
+        connection.pump_for(seconds)
         assert connection.heartbeats == []
         ch.confirm_select()
         assert ch.routed("", "silent", b"m")
         assert ch.deliveries(1)[0].body == b"m"
 
 
-def silent_with_thirty(cluster, vhost):
+def silent_with_thirty(cluster, vhost, seconds):
     """Heartbeat 30: silence ends the connection after two to three intervals, not of the server's sixty."""
     connection = Connection(cluster.amqp(3), vhost=vhost, heartbeat=30)
     started = time.monotonic()
     with contextlib.suppress(ConnectionClosed):
-        connection.pump_for(SILENCE_S)
+        connection.pump_for(seconds)
     took = time.monotonic() - started
     assert connection.eof and 55 <= took <= 100, took
     assert connection.heartbeats, "the server said nothing either"
@@ -440,12 +444,12 @@ def silent_with_thirty(cluster, vhost):
 @pytest.mark.slow
 @pytest.mark.waiting("two minutes of silence")
 @pytest.mark.timeout(400)
-def test_a22_minutes_of_silence(tmp_path):
+def test_a22_minutes_of_silence(tmp_path, as_written):
     """What takes long, side by side: silence for minutes without heartbeats, and the end of one with."""
     with own_cluster(tmp_path / "cluster") as cluster:
         cases = [silent_for_minutes, silent_with_thirty]
         with ThreadPoolExecutor(len(cases)) as pool:
-            futures = {case.__name__: pool.submit(case, cluster, "/") for case in cases}
+            futures = {case.__name__: pool.submit(case, cluster, "/", 180 if as_written else 125) for case in cases}
         failures = {name: future.exception() for name, future in futures.items() if future.exception()}
         assert not failures, failures
 

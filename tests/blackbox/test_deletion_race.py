@@ -1,10 +1,6 @@
-"""A14: publishing while the queue is being deleted and declared anew, from three nodes. Each publish gets an answer, and no confirmed message is lost.
-
-`WARREN_A14_SECONDS` makes it longer.
-"""
+"""A14: publishing while the queue is being deleted and declared anew, from three nodes. Each publish gets an answer, and no confirmed message is lost."""
 
 import itertools
-import os
 import threading
 import time
 
@@ -15,9 +11,8 @@ from helpers import spread_only
 from replicated import bodies, queue_led_by
 from targets import eventually
 
-SECONDS = float(os.environ.get("WARREN_A14_SECONDS", "15"))
-# On a busy machine it goes on until enough has happened, and for so long at most.
-MOST_SECONDS = SECONDS + 60
+# On a busy machine it goes on until enough has happened, and for so much longer at most.
+OVERTIME_S = 60
 ANSWER_S = 5.0
 WINDOW, BURST = 100, 500
 
@@ -25,9 +20,9 @@ WINDOW, BURST = 100, 500
 class Actor(threading.Thread):
     """Does something until it is over; its error is told by the test's own thread."""
 
-    def __init__(self, nodes, node):
+    def __init__(self, nodes, node, queue):
         super().__init__(daemon=True)
-        self.nodes, self.over, self.error = nodes, threading.Event(), None
+        self.queue, self.over, self.error = queue, threading.Event(), None
         self.connection = Connection(nodes.target.amqp(nodes.number(node)), vhost=nodes.vhost, timeout=20)
 
     def run(self):
@@ -40,7 +35,7 @@ class Actor(threading.Thread):
 
 
 class Publisher(Actor):
-    """Publishes numbers in bursts; `acked` has the time of each number's bare ack."""
+    """Publishes numbers in bursts, or where it is `steady` each as soon as the last is answered; `acked` has the time of each number's bare ack."""
 
     def act(self):
         self.acked, self.returned, self.nacked, self.number = {}, set(), set(), 0
@@ -48,7 +43,9 @@ class Publisher(Actor):
         ch.confirm_select()
         waiting = {}
         while not self.over.is_set() or waiting:
-            if not waiting:
+            if not waiting and self.steady:
+                until = self.number + 1
+            elif not waiting:
                 # The queue is drained now and then, so that it may be deleted. Without waiting for it, a busy machine would never find it empty.
                 latest = time.monotonic() + 1
                 while len(self.drainer.got) < len(self.acked) and time.monotonic() < latest and not self.over.is_set():
@@ -57,8 +54,10 @@ class Publisher(Actor):
                     break
                 until = self.number + BURST
             while len(waiting) < WINDOW and self.number < until and not self.over.is_set():
-                self.number = ch.publish("", "q1", b"%d" % (self.number + 1), mandatory=True)
+                self.number = ch.publish("", self.queue, b"%d" % (self.number + 1), mandatory=True)
                 waiting[self.number] = time.monotonic()
+            if not waiting:  # it was over before the first of them
+                break
             event = ch.wait("basic.ack", "basic.nack", "basic.return", timeout=2 * ANSWER_S)
             now = time.monotonic()
             if event.name == "basic.return":
@@ -83,7 +82,7 @@ class Deleter(Actor):
         while not self.over.is_set():
             asked = time.monotonic()
             try:
-                count = ch.queue_delete("q1", if_empty=True).message_count
+                count = ch.queue_delete(self.queue, if_empty=True).message_count
             except ChannelClosed as closed:
                 assert closed.code == 406, closed
                 self.refused += 1
@@ -93,7 +92,7 @@ class Deleter(Actor):
             assert count == 0, f"an if-empty deletion took {count} messages with it"
             self.deleted.append((asked, time.monotonic()))
             self.over.wait(0.002)
-            ch.queue_declare("q1", arguments=self.arguments)
+            ch.queue_declare(self.queue, arguments=self.arguments)
             self.over.wait(0.01)
 
 
@@ -108,7 +107,7 @@ class Drainer(Actor):
         while not self.over.is_set():
             try:
                 ch.qos(50)
-                ch.consume("q1")
+                ch.consume(self.queue)
                 self.subscribed += 1
             except ChannelClosed as closed:
                 assert closed.code == 404, closed
@@ -128,12 +127,13 @@ class Drainer(Actor):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
-def test_a14_publishing_while_the_queue_is_deleted(nodes, target, queue_type):
+def test_a14_publishing_while_the_queue_is_deleted(nodes, target, queue_type, as_written):
     """P@N1 publishes, D@N3 deletes if empty and declares, K@N2 drains: every publish is answered, and what was acked before a deletion was asked for is not lost."""
     arguments = {"x-queue-type": queue_type}
-    nodes.channel(2).queue_declare("q1", arguments=arguments)
-    publisher, deleter, drainer = Publisher(nodes, 1), Deleter(nodes, 3), Drainer(nodes, 2)
-    publisher.drainer, deleter.arguments = drainer, arguments
+    seconds = 60 if as_written else 15
+    queue = queue_led_by(nodes, nodes.number(2), arguments=arguments)
+    publisher, deleter, drainer = Publisher(nodes, 1, queue), Deleter(nodes, 3, queue), Drainer(nodes, 2, queue)
+    publisher.drainer, publisher.steady, deleter.arguments = drainer, as_written, arguments
     for actor in (drainer, publisher, deleter):
         actor.start()
 
@@ -144,14 +144,14 @@ def test_a14_publishing_while_the_queue_is_deleted(nodes, target, queue_type):
     while not any(actor.error for actor in (publisher, deleter, drainer)):
         time.sleep(0.1)
         took = time.monotonic() - begin
-        if took > MOST_SECONDS or (took > SECONDS and enough()):
+        if took > seconds + OVERTIME_S or (took > seconds and enough()):
             break
     publisher.over.set()
     publisher.join(30)
     deleter.over.set()
     deleter.join(30)
-    nodes.channel(1).queue_declare("q1", arguments=arguments)
-    eventually(lambda: nodes.channel(1).exists("q1").message_count == 0 or drainer.error, 10, "the rest is drained")
+    nodes.channel(1).queue_declare(queue, arguments=arguments)
+    eventually(lambda: nodes.channel(1).exists(queue).message_count == 0 or drainer.error, 10, "the rest is drained")
     time.sleep(0.3)
     drainer.over.set()
     drainer.join(30)

@@ -6,18 +6,20 @@ import os
 import signal
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from amqp import ChannelClosed, Closed, Deadline, refused
+from amqp import ChannelClosed, Closed, Deadline
 from conftest import Nodes
 from helpers import missing, spread_only
 from own import own_cluster
 from targets import ApiError, eventually
 
-ITERATIONS = int(os.environ.get("WARREN_A28_ITERATIONS", "1000"))
+TURNS_WRITTEN = 2000
 LAG_S = 0.2
 FAR_S = 20
+FAR_LANES = 100  # a turn with a far node takes seconds, so that many are taken side by side
 LATE = "3.10.8 promises this on the node used only; others may lag a moment"
 KINDS = {
     "direct": ("k", None),
@@ -33,10 +35,12 @@ class Turn:
 
     `calm` says that no node goes away meanwhile. Otherwise a queue may be lost with its node, and a publish may be refused (nack) while its
     queue's owner is unknown; but nothing may be routed by a table older than what C1 was told.
+
+    `as_written`, every queue is durable, is published to through both exchanges at each step, and is consumed from after its deletion.
     """
 
-    def __init__(self, nodes, calm=True):
-        self.nodes, self.calm = nodes, calm
+    def __init__(self, nodes, calm=True, as_written=False):
+        self.nodes, self.calm, self.as_written = nodes, calm, as_written
         self.c1 = nodes.channel(1)
         self.others = [nodes.channel(2, confirm=True), nodes.channel(3, confirm=True)]
 
@@ -76,29 +80,39 @@ class Turn:
         if not self.calm:  # an exchange of its own, since an interrupted turn leaves its bindings behind
             exchange = f"x{number}-{kind}"
             self.c1.exchange_declare(exchange, kind)
-        self.c1.queue_declare(queue, durable=number % 2 == 0)
+        self.c1.queue_declare(queue, durable=self.as_written or number % 2 == 0)
         self.reaches("", queue, queue, "after declare-ok")
         self.c1.queue_bind(queue, exchange, key, arguments)
         self.reaches(exchange, "k", queue, "after bind-ok")
+        if self.as_written:
+            self.reaches("", queue, queue, "after bind-ok")
         self.c1.queue_unbind(queue, exchange, key, arguments)
         self.misses(exchange, "k", queue, "after unbind-ok")
-        deleted = self.c1.queue_delete(queue).message_count
-        assert deleted == 4 or not self.calm, f"{queue}: {deleted} messages instead of 4"
+        if self.as_written:
+            self.reaches("", queue, queue, "after unbind-ok")
+        deleted, routed = self.c1.queue_delete(queue).message_count, 8 if self.as_written else 4
+        assert deleted == routed or not self.calm, f"{queue}: {deleted} messages instead of {routed}"
         self.misses("", queue, queue, "after delete-ok")
+        if self.as_written:
+            self.consume_is_404(number)
 
     def consume_is_404(self, number):
         for ch in self.others:
-            refused(ch.connection, 404, "basic.consume", queue=f"q{number}")
+            ch.send("basic.consume", queue=f"q{number}")
+            ch.expect_close(404, "basic.consume")
+        self.others = [ch.connection.channel(ch.number) for ch in self.others]
+        for ch in self.others:
+            ch.confirm_select()
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_a28_other_nodes_see_it_at_once(nodes, target):
-    """A thousand turns: declare, bind, unbind and delete at N1, published to at N2 and N3 the moment the answer is there."""
-    turn = Turn(nodes)
+def test_a28_other_nodes_see_it_at_once(nodes, target, as_written):
+    """A thousand turns or two: declare, bind, unbind and delete at N1, published to at N2 and N3 the moment the answer is there."""
+    turn = Turn(nodes, as_written=as_written)
     turn.exchanges()
     with target.differs("rabbitmq", LATE, strict=False):
-        for number, kind in zip(range(ITERATIONS), itertools.cycle(KINDS)):
+        for number, kind in zip(range(TURNS_WRITTEN if as_written else 1000), itertools.cycle(KINDS)):
             turn.run(number, kind)
             if number % 50 == 0:
                 turn.consume_is_404(number)
@@ -154,9 +168,19 @@ def far_follower(folder):
             nodes.close()
 
 
+def take_turns(cluster, vhost, count):
+    """So many turns as they are written, with connections and a virtual host of their own."""
+    with contextlib.closing(Nodes(cluster, "spread", vhost)) as nodes:
+        nodes.add_vhost(vhost)
+        turn = Turn(nodes, as_written=True)
+        turn.exchanges()
+        for number, kind in zip(range(count), itertools.cycle(KINDS)):
+            turn.run(number, kind)
+
+
 @pytest.mark.slow
-@pytest.mark.timeout(300)
-def test_a28_with_a_far_follower(tmp_path):
+@pytest.mark.timeout(600)
+def test_a28_with_a_far_follower(tmp_path, as_written):
     """Declares wait for N3, which is far, and it routes by what they confirmed."""
     with far_follower(tmp_path / "cluster") as (cluster, nodes):
         term = cluster.view(1)["term"]
@@ -172,6 +196,9 @@ def test_a28_with_a_far_follower(tmp_path):
             if time.monotonic() > end and number >= len(KINDS):
                 break
         assert cluster.view(3)["applied_index"] >= before + 4 * number
+        if as_written:
+            with ThreadPoolExecutor(FAR_LANES) as pool:
+                list(pool.map(lambda lane: take_turns(cluster, f"lane{lane}", TURNS_WRITTEN // FAR_LANES), range(FAR_LANES)))
         assert cluster.view(1)["term"] == term, "the far node's lag made the others elect anew"
 
 
@@ -209,12 +236,13 @@ def test_a28_what_another_client_repeats(tmp_path):
 
 @pytest.mark.slow
 @spread_only
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("aim", ["each in turn", "the leader"])
-def test_a28_with_restarts(nodes, target, aim):
+def test_a28_with_restarts(nodes, target, aim, as_written):
     """The same while one node after the other, or always the metadata leader, is killed and started: what was confirmed holds at the nodes that are up."""
     target.skip_on("rabbitmq", LATE)
     over, failures, led = threading.Event(), [], []
+    completed = interrupted = 0
 
     def leader():
         for node in target.all():
@@ -225,7 +253,8 @@ def test_a28_with_restarts(nodes, target, aim):
 
     def restarts():
         try:
-            for node in itertools.islice(itertools.cycle((1, 2, 3)), 4):
+            for kills, node in enumerate(itertools.cycle((1, 2, 3)), 1):
+                began = time.monotonic()
                 if aim == "the leader":
                     node = eventually(leader, 10, "a leader is known")
                     led.append(node)
@@ -234,7 +263,9 @@ def test_a28_with_restarts(nodes, target, aim):
                     # One that is back before the others have elected would go on leading.
                     eventually(lambda: leader() not in (None, node), 10, "another node leads")
                 target.start(node)
-                if over.wait(5):
+                if over.wait(began + 10 - time.monotonic() if as_written else 5):
+                    return
+                if kills >= 4 and (completed >= TURNS_WRITTEN or not as_written):
                     return
         except BaseException as error:  # told by the test's own thread
             failures.append(error)
@@ -243,13 +274,12 @@ def test_a28_with_restarts(nodes, target, aim):
 
     thread = threading.Thread(target=restarts)
     thread.start()
-    completed = interrupted = 0
     try:
         for number, kind in zip(itertools.count(), itertools.cycle(KINDS)):
             if over.is_set():
                 break
             try:
-                Turn(nodes, calm=False).run(number, kind)
+                Turn(nodes, calm=False, as_written=as_written).run(number, kind)
                 completed += 1
             except (Closed, Deadline, OSError):  # a node of this turn went away: the next turn has new connections
                 interrupted += 1
@@ -262,6 +292,7 @@ def test_a28_with_restarts(nodes, target, aim):
     finally:
         over.set()
         thread.join()
+    print(f"{completed} turns completed, {interrupted} interrupted; leaders killed: {led}")
     assert not failures, failures
     assert len(set(led)) != 1, f"killing the leader {len(led)} times moved leadership nowhere: {led}"
     assert completed >= 20, f"{completed} turns completed, {interrupted} were interrupted"

@@ -5,7 +5,6 @@ The scenario's rolling upgrade needs the binaries of two releases: it is in `tes
 
 import contextlib
 import itertools
-import os
 import threading
 import time
 
@@ -17,9 +16,8 @@ from helpers import exchange_missing, missing, spread_only
 from replicated import bodies, fill, ready
 from targets import ApiError, eventually
 
-ALONE_S = float(os.environ.get("WARREN_A32_ALONE_SECONDS", "4"))
 KINDS = {"direct": ("k", None), "fanout": ("", None), "topic": ("k.#", None), "headers": ("", {"x-match": "all", "n": 1}), "x-consistent-hash": ("1", None)}
-QUEUES, KEYS = 200, 300
+KEYS = 300
 
 pytestmark = [pytest.mark.slow, spread_only]
 
@@ -27,19 +25,19 @@ pytestmark = [pytest.mark.slow, spread_only]
 class World:
     """Topology of all kinds with messages, and the check that all of it is there."""
 
-    def __init__(self, nodes):
+    def __init__(self, nodes, queues):
         self.nodes = nodes
         ch = nodes.channel(1, confirm=True)
         for kind in KINDS:
             ch.exchange_declare(f"x-{kind}", kind)
         ch.exchange_declare("ring", "x-consistent-hash")
-        ch.connection.send_raw(b"".join(wire.method_frame(ch.number, "queue.declare", queue=f"q{n}", durable=True) for n in range(QUEUES)))
-        for _ in range(QUEUES):
+        ch.connection.send_raw(b"".join(wire.method_frame(ch.number, "queue.declare", queue=f"q{n}", durable=True) for n in range(queues)))
+        for _ in range(queues):
             ch.wait("queue.declare-ok", timeout=30)
-        for number in range(QUEUES):
+        for number in range(queues):
             kind = list(KINDS)[number % len(KINDS)]
             ch.send("queue.bind", queue=f"q{number}", exchange=f"x-{kind}", routing_key=KINDS[kind][0], arguments=KINDS[kind][1])
-        for _ in range(QUEUES):
+        for _ in range(queues):
             ch.wait("queue.bind-ok", timeout=30)
         for number in range(5):
             ch.queue_declare(f"ring{number}", arguments={"x-queue-type": ("classic", "quorum")[number % 2]})
@@ -99,6 +97,12 @@ class World:
             assert self.hash_homes(node) == self.homes, f"node {node} hashes differently"
 
 
+@pytest.fixture
+def queues(as_written):
+    """How many bound queues a world has."""
+    return 1000 if as_written else 200
+
+
 def serves(nodes, node):
     """Whether a node lets a client in and answers it."""
     with contextlib.suppress(Closed, Deadline, OSError, ApiError):
@@ -122,17 +126,17 @@ def begin(target, node):
 
 
 @pytest.mark.timeout(900)
-def test_a32_all_start_orders(nodes, target):
+def test_a32_all_start_orders(nodes, target, queues, as_written):
     """Stopped in order 1, 2, 3; then started in each of the six orders, the first alone for a while: it serves nobody, and with the second all is back."""
     target.skip_on("rabbitmq", "its nodes wait for the one that stopped last")
-    world = World(nodes)
+    world = World(nodes, queues)
     for order in itertools.permutations(target.all()):
         nodes.forget(*target.all())
         for node in target.all():
             target.stop(node)
         first, second, third = order
         begin(target, first)
-        end = time.monotonic() + ALONE_S
+        end = time.monotonic() + (60 if as_written else 4)
         while time.monotonic() < end:
             assert not serves(nodes, first), f"node {first} serves alone"
             time.sleep(0.2)
@@ -145,20 +149,20 @@ def test_a32_all_start_orders(nodes, target):
 
 
 @pytest.mark.timeout(600)
-def test_a32_power_cut_of_all(nodes, target):
+def test_a32_power_cut_of_all(nodes, target, queues):
     """All three are killed at once, thrice; each time all is back on all."""
     target.skip_on("rabbitmq", "3.10.8's nodes may not come back from this by themselves")
-    world = World(nodes)
+    world = World(nodes, queues)
     for _ in range(3):
         nodes.restart_all()
         world.is_back(target.all())
 
 
 @pytest.mark.timeout(600)
-def test_a32_one_stays_away(nodes, target):
+def test_a32_one_stays_away(nodes, target, queues):
     """All are killed and two come back, each pair in turn: all is there without the third, and is with it when it comes."""
     target.skip_on("rabbitmq", "3.10.8's nodes may not come back from this by themselves")
-    world = World(nodes)
+    world = World(nodes, queues)
     for away in target.all():
         nodes.forget(*target.all())
         target.kill(*target.all())
@@ -173,9 +177,9 @@ def test_a32_one_stays_away(nodes, target):
 
 
 @pytest.mark.timeout(600)
-def test_a32_stopped_one_after_the_other(nodes, target):
+def test_a32_stopped_one_after_the_other(nodes, target, queues):
     """A rolling restart in order, twice: everything durable is there throughout, from the nodes that are up."""
-    world = World(nodes)
+    world = World(nodes, queues)
     for _ in range(2):
         for node in target.all():
             nodes.forget(node)

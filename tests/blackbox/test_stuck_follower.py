@@ -1,6 +1,6 @@
 """A33: a node that is stopped, cut off or dead delays nobody for longer than it takes to notice, and comes back without leading anyone astray.
 
-`WARREN_A33_SECONDS` is how long the node is away in each case. The cluster is the test's own, with the third node behind a relay that can drop all packets.
+The cluster is the test's own, with the third node behind a relay that can drop all packets.
 """
 
 import contextlib
@@ -16,7 +16,6 @@ from load import Consumer, Producer, accounts, drained
 from own import own_cluster
 from targets import eventually
 
-SECONDS = float(os.environ.get("WARREN_A33_SECONDS", "15"))
 NOTICE_S = 10.0  # within it, everything that has a majority goes on
 PART_S = 5.0  # what is held back meanwhile is held back no longer than this
 CALM = {"declare": 1.0, "confirm": 1.0, "list": 1.0}  # the longest each may take afterwards
@@ -24,7 +23,7 @@ GROWTH_MAX = 150 << 20
 SETTLED_S, GROWTH_SETTLED = 90.0, 16 << 20  # within it, memory grows by less than this in 5 s
 GONE = ["stopped", "cut off", "killed"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.alone("what takes a second at most is measured under load"), pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.slow, pytest.mark.alone("what takes a second at most is measured under load"), pytest.mark.timeout(700)]
 
 
 class Probe(threading.Thread):
@@ -116,17 +115,18 @@ def settled(cluster, nodes):
 
 
 @pytest.mark.parametrize("how", GONE)
-def test_a33_a_node_is_gone(cluster, how):
+def test_a33_a_node_is_gone(cluster, how, as_written):
     """Load and probes at N1 and N2 while N3 is away, and its return."""
     setup = Connection(cluster.amqp(1)).channel()
+    # All queues stay short, by a limit or by a consumer that can outrun the producers: their length would be taken for a backlog for N3.
     for number in range(24):  # some in every shard, most likely
-        setup.queue_declare(f"shard{number}")
+        setup.queue_declare(f"shard{number}", arguments={"x-max-length": 10})
         setup.queue_bind(f"shard{number}", "amq.fanout")
     setup.queue_declare("load", arguments={"x-queue-type": "quorum"})
     at_third = Connection(cluster.amqp(3), timeout=5).channel()
     at_third.queue_declare("mine", exclusive=True)
     producers = [Producer(cluster.amqp(node), "load", prefix=f"p{node}-", size=1024, window=20) for node in (1, 2)]
-    consumers = [Consumer(cluster.amqp(2), "load")]
+    consumers = [Consumer(cluster.amqp(2), "load", prefetch=1000)]
     probes = [Probe(cluster, node, what) for node in (1, 2) for what in ("declare", "confirm", "list")]
     for thread in (*producers, *consumers, *probes):
         thread.start()
@@ -137,9 +137,10 @@ def test_a33_a_node_is_gone(cluster, how):
     over = threading.Event()
     over.wait(NOTICE_S)
     calm = time.monotonic()
-    over.wait(SECONDS)
+    over.wait(300 if as_written and how == "stopped" else 15)
     back = time.monotonic()
     grown = {node: cluster.rss(node) - before for node, before in rss.items()}
+    print(f"{how}: {len(consumers[0].got)} messages consumed, {setup.exists('load').message_count} wait")
     members = {m["name"]: m["up"] for m in cluster.view(1)["members"]}
     assert members == {"node1": True, "node2": True, "far": False}, f"the API marks the node down: {members}"
     came_back = time.monotonic()
