@@ -22,7 +22,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use warren_model::command::{DeclareQueue, Place};
 use warren_model::{Command, Definition, Outcome, QueueId, SessionId, ShardId};
-use warren_node::{Node, Ownership, QueueCounts};
+use warren_node::{Node, Ownership, QueueCounts, Unplaced};
 use warren_routing::{NodeRecord, QueueView, Table};
 
 /// The fields of [`policies::InRow`].
@@ -391,18 +391,16 @@ impl NewQueue {
 
 /// Declares a queue. Says whether it is new.
 async fn declare(node: &Arc<Node>, access: &Access, queue: &NewQueue) -> Result<bool, Error> {
-    let NewQueue {
+    let NewQueue { vhost, name, .. } = queue;
+    let unplaced = Unplaced {
         vhost,
         name,
-        durable,
-        ..
-    } = queue;
+        durable: queue.durable,
+        arguments: &queue.arguments,
+    };
     let until = Instant::now() + CHANGE_DEADLINE;
     while Instant::now() < until {
-        let place = {
-            let table = node.metadata().table().read();
-            node.ownership(&table).place_of_new(vhost, name, *durable)
-        };
+        let place = node.place_of_new(&node.metadata().table().read(), unplaced);
         let Some(place) = place else { break };
         let declare = queue.at(place, node.own_session());
         match change_for(node, access, Command::DeclareQueue(declare)).await? {

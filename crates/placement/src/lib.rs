@@ -47,10 +47,20 @@ pub fn hash(parts: &[&[u8]]) -> u64 {
 /// If `shards` is 0: a cluster has at least one.
 pub fn shard_of(vhost: &str, name: &str, shards: u16) -> ShardId {
     assert!(shards > 0, "a cluster has at least one shard");
-    // The upper half of a 128-bit product spreads the hash over 0..shards without the bias of a remainder.
-    let spread =
-        u128::from(hash(&[b"queue", vhost.as_bytes(), name.as_bytes()])) * u128::from(shards);
-    ShardId((spread >> 64) as u16)
+    ShardId(spread("queue", vhost, name, shards.into()) as u16)
+}
+
+/// One of several, each as likely as another, by a queue's name. Choices of different `what` do
+/// not depend on each other.
+pub fn choose<T: Copy>(what: &str, vhost: &str, name: &str, of: &[T]) -> Option<T> {
+    of.get(spread(what, vhost, name, of.len())).copied()
+}
+
+/// The upper half of a 128-bit product spreads a hash over `0..count` without the bias of a
+/// remainder.
+fn spread(what: &str, vhost: &str, name: &str, count: usize) -> usize {
+    let hash = hash(&[what, vhost, name].map(str::as_bytes));
+    ((u128::from(hash) * count as u128) >> 64) as usize
 }
 
 #[cfg(test)]

@@ -208,6 +208,7 @@ pub trait Host {
         name: &str,
         durable: bool,
         exclusive: bool,
+        arguments: &[u8],
     ) -> warren_model::command::Place;
 
     /// Whether the user may publish messages whose `user_id` is another one.

@@ -323,7 +323,7 @@ impl Channel {
         let durable = m.durable && !m.exclusive;
         let command = DeclareQueue {
             vhost: core.vhost.clone(),
-            place: host.choose_place(&name, durable, m.exclusive),
+            place: host.choose_place(&name, durable, m.exclusive, m.arguments.as_bytes()),
             name,
             durable,
             exclusive: m.exclusive,

@@ -1,6 +1,7 @@
 //! The address that a message for a queue or a shard goes to now.
 
 use super::Node;
+use crate::node::directory::new_queues::Unplaced;
 use crate::node::directory::owners::{Address, Owners, lane_of, lane_of_shard};
 use crate::node::directory::ownership::Ownership;
 use std::sync::Arc;
@@ -48,6 +49,12 @@ impl Node {
             .map(|shard| self.leaders().get(ShardId(shard)).map(|l| l.node))
             .collect();
         Ownership { owners, leaders }
+    }
+
+    /// Where a queue that is not exclusive lives if it is declared here and now; none while no node
+    /// is up that could take it.
+    pub fn place_of_new(&self, table: &Table, queue: Unplaced<'_>) -> Option<Place> {
+        self.owners(table).place_of_new(table, self.id(), queue)
     }
 
     /// The node that serves a place now.

@@ -277,7 +277,7 @@ impl Host for FakeHost {
         }
     }
 
-    fn choose_place(&mut self, name: &str, _: bool, _: bool) -> Place {
+    fn choose_place(&mut self, name: &str, _: bool, _: bool, _: &[u8]) -> Place {
         self.uniques += 1;
         Place::Shard(ShardId((name.len() + self.uniques as usize) as u16))
     }

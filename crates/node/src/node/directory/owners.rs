@@ -32,7 +32,7 @@ pub(crate) fn lane_of(queue: QueueId) -> u8 {
 pub(crate) struct Owners {
     pub(crate) epoch: u64,
     pub(crate) ring: Ring,
-    by_shard: Vec<Option<NodeId>>,
+    pub(super) by_shard: Vec<Option<NodeId>>,
     up: Vec<(NodeId, Incarnation)>,
 }
 

@@ -1,10 +1,9 @@
-//! The HTTP API's questions to a node beyond its table: who owns what, and where a new queue goes.
+//! The HTTP API's questions to a node beyond its table: who owns what.
 
 use crate::node::directory::owners::Owners;
 use std::sync::Arc;
 use warren_model::command::Place;
 use warren_model::{NodeId, ShardId};
-use warren_placement::shard_of;
 
 /// The owners of queues and shards in one epoch of the ring.
 #[derive(Clone, Debug)]
@@ -41,16 +40,5 @@ impl Ownership {
             Place::Shard(shard) => self.leaders.get(usize::from(shard.0)).copied().flatten(),
             Place::Node(node, incarnation) => self.owners.of_incarnation(node, incarnation),
         }
-    }
-
-    /// Where a queue that is not exclusive lives if it is declared now: a durable one in its shard, another one in the memory of the node that the ring
-    /// chooses; none while no node is up that could take it.
-    pub fn place_of_new(&self, vhost: &str, name: &str, durable: bool) -> Option<Place> {
-        if durable {
-            return (self.owners.shards() > 0)
-                .then(|| Place::Shard(shard_of(vhost, name, self.owners.shards())));
-        }
-        let node = self.owners.ring.place(vhost, name)?;
-        Some(Place::Node(node, self.owners.incarnation(node)?))
     }
 }

@@ -10,14 +10,16 @@ use crate::access::permissions::{Access, may_impersonate};
 use crate::node::COMMAND_DEADLINE;
 use crate::node::UnderWay;
 use crate::node::counters::churn::Churned;
+use crate::node::directory::new_queues::Unplaced;
 use crate::sessions::connection::Inbox;
 use crate::sessions::publisher::Target;
 use crate::sessions::replies::{self, Recipient, ReplyAddress};
 use crate::wire::{Ask, Call, Settled};
 use tokio::time::Instant;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Place, UserLimit};
-use warren_model::{Command, QueueRef, Refusal, SessionId, Settlement, Subscription, Terms};
-use warren_placement::shard_of;
+use warren_model::{
+    Command, QueueRef, Refusal, SessionId, Settlement, ShardId, Subscription, Terms,
+};
 use warren_routing::{binding_record, check_not_default, exchange_record, queue_record};
 use warren_session::{Check, Host, Publish, Published, Reply, Request};
 
@@ -222,20 +224,31 @@ impl Host for Client {
         )
     }
 
-    fn choose_place(&mut self, name: &str, durable: bool, exclusive: bool) -> Place {
+    fn choose_place(
+        &mut self,
+        name: &str,
+        durable: bool,
+        exclusive: bool,
+        arguments: &[u8],
+    ) -> Place {
         let own = Place::Node(self.node.id(), self.id.incarnation);
         if exclusive {
             return own;
         }
-        let owners = self.node.current_owners();
-        if durable {
-            return Place::Shard(shard_of(&self.vhost, name, owners.shards().max(1)));
-        }
-        let placed = owners
-            .ring
-            .place(&self.vhost, name)
-            .and_then(|node| Some(Place::Node(node, owners.incarnation(node)?)));
-        placed.unwrap_or(own)
+        let queue = Unplaced {
+            vhost: &self.vhost,
+            name,
+            durable,
+            arguments,
+        };
+        let table = self.node.metadata().table().read();
+        let placed = self.node.place_of_new(&table, queue);
+        // The table refuses a shard before the cluster is founded.
+        placed.unwrap_or(if durable {
+            Place::Shard(ShardId(0))
+        } else {
+            own
+        })
     }
 
     fn may_impersonate(&self) -> bool {

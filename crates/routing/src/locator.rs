@@ -1,0 +1,35 @@
+//! Where a queue that is about to be declared wants its leader: `x-queue-leader-locator`, its
+//! older name `x-queue-master-locator`, and their keys in policies.
+
+use crate::arguments::as_text;
+use crate::queue_arguments::type_name;
+use crate::table::Table;
+use warren_protocol::Table as FieldTable;
+
+/// A queue's wish for the node that leads it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Locator {
+    /// The node that it is declared at.
+    ClientLocal,
+    /// Each node as often as any other.
+    Balanced,
+}
+
+impl Table {
+    /// The locator of a new queue with these arguments (raw field table entries). As in RabbitMQ, a
+    /// policy goes before an argument, and the newer name before the older one.
+    pub fn locator(&self, vhost: &str, name: &str, arguments: &[u8]) -> Option<Locator> {
+        let policies = self.policy_of_queue(vhost, name, type_name(arguments));
+        let [policies, arguments] =
+            [&policies.definition, arguments].map(|raw| FieldTable::parse(raw).unwrap_or_default());
+        let given = (policies.get("queue-leader-locator"))
+            .or_else(|| arguments.get("x-queue-leader-locator"))
+            .or_else(|| policies.get("queue-master-locator"))
+            .or_else(|| arguments.get("x-queue-master-locator"))?;
+        match as_text(&given)? {
+            b"client-local" => Some(Locator::ClientLocal),
+            b"balanced" | b"random" | b"least-leaders" | b"min-masters" => Some(Locator::Balanced),
+            _ => None,
+        }
+    }
+}
