@@ -301,3 +301,14 @@ def test_a_retry_that_finds_its_queue_full_is_parked_and_not_dropped(nodes):
     ch.publish("", "retry", b"again")
     [parked] = eventually(lambda: nodes.api().get("queues", nodes.vhost, "q", "parked"), PATIENCE_S, "it is parked")
     assert (parked["payload"], parked["reason"]) == ("again", "maxlen")
+
+
+@any_queue
+def test_a_consumer_under_a_global_prefetch_gets_messages_that_may_not_wait(nodes, durable):
+    """Of five, some come even if a busy node is late for others."""
+    ch, consumer = declared(nodes, {"x-message-ttl": 0}, durable), nodes.channel(3)
+    consumer.qos(10, True)
+    consumer.consume("q")
+    for _ in range(5):
+        publish(ch, b"m")
+    assert consumer.deliveries(1)[0].body == b"m"

@@ -277,7 +277,7 @@ impl Log {
     /// An entry as it is stored; without its payload if it is new and the gate says so.
     fn stored(&self, mut entry: Entry) -> Result<LogEntry, Malformed> {
         if let (EntryPayload::Normal(payload), Some(gate)) = (&entry.payload, &self.gate)
-            && payload.is_new()
+            && (payload.is_new() || planted!(GateOnSentEntries))
             && !gate.lets_in(entry.log_id.committed_leader_id().term)
         {
             entry.payload = EntryPayload::Blank;

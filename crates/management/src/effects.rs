@@ -11,14 +11,26 @@ use warren_model::Definition;
 use warren_routing::{DELAYED, DELAYED_TYPE, is_rule_argument, is_rule_key};
 
 /// Arguments of queues that have an effect without being rules.
-const OF_QUEUES: [&str; 2] = ["x-queue-type", "x-quorum-initial-group-size"];
+const OF_QUEUES: [&str; 4] = [
+    "x-queue-type",
+    "x-quorum-initial-group-size",
+    "x-queue-leader-locator",
+    "x-queue-master-locator",
+];
+/// A rule that a queue in memory cannot obey.
+const MODE: &str = "x-queue-mode";
 /// An argument of every exchange.
 const ALTERNATE: &str = "alternate-exchange";
 /// Arguments of exchanges of the type [`HASHING`].
 const OF_HASHING: [&str; 2] = ["hash-header", "hash-property"];
 const HASHING: &str = "x-consistent-hash";
 /// Keys of policies that have an effect without being rules.
-const OF_POLICIES: [&str; 2] = [ALTERNATE, "target-group-size"];
+const OF_POLICIES: [&str; 4] = [
+    ALTERNATE,
+    "target-group-size",
+    "queue-leader-locator",
+    "queue-master-locator",
+];
 
 /// Names what of that which was put has no effect.
 const HEADER: &str = "warren-without-effect";
@@ -32,7 +44,8 @@ pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
     match definition {
         // Names without the prefix are somebody's notes.
         Definition::Queue(queue) => names(&queue.arguments, |name| {
-            !name.starts_with("x-") || OF_QUEUES.contains(&name) || is_rule_argument(name)
+            let is_obeyed = is_rule_argument(name) && (queue.durable || name != MODE);
+            !name.starts_with("x-") || OF_QUEUES.contains(&name) || is_obeyed
         }),
         // RabbitMQ's own arguments of exchanges have no prefix that would tell them from notes.
         Definition::Exchange(exchange) => names(&exchange.arguments, |name| {

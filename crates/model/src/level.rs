@@ -16,6 +16,7 @@
 //! 4. [`Command::Barrier`]; calls between lanes say their version; records with a long head;
 //!    entries say why messages left or came back; the times of unused queues and held messages
 //!    outlive a leader; the patterns of policies are read as PCRE reads them
+//! 5. a queue's index stores its marks by pages
 //!
 //! A new command or request gets the next level, in the release that brings it. A form that is
 //! there never changes: `golden` tests hold it to its bytes.
@@ -31,7 +32,7 @@ impl Level {
     /// The level that every release knows.
     pub const FIRST: Level = Level(1);
     /// The newest that this release knows.
-    pub const NEWEST: Level = Level(4);
+    pub const NEWEST: Level = Level(5);
     /// From here on [`Command::Import`] may be proposed.
     pub const IMPORTS: Level = Level(2);
     /// From here on a node asks before it comes up.
@@ -60,6 +61,8 @@ impl Level {
     pub const AGES: Level = Level(4);
     /// From here on the patterns of policies are read as PCRE reads them.
     pub const PCRE_PATTERNS: Level = Level(4);
+    /// From here on a queue's index stores its marks by pages.
+    pub const PAGED_MARKS: Level = Level(5);
 }
 
 impl Default for Level {

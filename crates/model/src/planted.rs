@@ -82,6 +82,7 @@ bugs! {
     CheckpointBeforeSync "checkpoint-before-sync" "a checkpoint points into entries that are not on its node's disk yet",
     OlderCopyTrusted "older-copy-trusted" "a node takes part with an older copy of its data",
     HeartbeatsBehindDisk "heartbeats-behind-disk" "a follower answers a heartbeat only after its syncs",
+    GateOnSentEntries "gate-on-sent-entries" "a former leader stores its own entry without its payload when another leader sends it back",
     LostNodesNotAwaited "lost-nodes-not-awaited" "the messages of a consumer whose node is lost are ready at once",
     RollbackIgnored "rollback-ignored" "publishes that were rolled back go with the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",

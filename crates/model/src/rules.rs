@@ -20,6 +20,10 @@ pub struct Rules {
     pub bytes_max: Option<u64>,
     /// The queue's behaviour at those two limits.
     pub overflow: Overflow,
+    /// Ready messages at most that a replicated queue keeps in memory as they arrive.
+    pub memory_length_max: Option<u64>,
+    /// The same in body bytes.
+    pub memory_bytes_max: Option<u64>,
     /// Where messages go that die.
     pub dead_letters: Option<DeadLetters>,
     /// The highest priority of a classic queue that has priorities.
@@ -88,6 +92,14 @@ const QUORUM_PRIORITY: u8 = 4;
 const QUORUM_PRIORITY_MAX: u8 = 31;
 
 impl Rules {
+    /// Whether a message may stay in memory that arrives behind so many ready ones.
+    #[inline]
+    #[must_use]
+    pub fn has_memory_behind(&self, length: u64, bytes: u64) -> bool {
+        self.memory_length_max.is_none_or(|max| length < max)
+            && self.memory_bytes_max.is_none_or(|max| bytes < max)
+    }
+
     /// The priority that a message with this property has in the queue, counted from that of one
     /// without it. So messages that came before the queue had its rules stay in line with later
     /// ones.

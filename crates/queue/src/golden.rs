@@ -4,6 +4,7 @@
 use crate::calls::*;
 use crate::cause::Cause;
 use crate::entry::{Builder, Span};
+use crate::index::Index;
 use crate::mark::{Mark, Reason, State};
 use crate::refusals::Refused;
 use crate::shard::Shard;
@@ -11,7 +12,8 @@ use crate::testing::{Draft, plain};
 use bytes::Bytes;
 use rkyv::rancor::Error;
 use warren_model::{
-    ConsumerId, Incarnation, NodeId, QueueId, SessionId, Settlement, ShardId, Subscription, Terms,
+    ConsumerId, Incarnation, Level, NodeId, QueueId, SessionId, Settlement, ShardId, Subscription,
+    Terms,
 };
 
 const QUEUE: QueueId = QueueId(7);
@@ -38,7 +40,7 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
         shard.apply(1, &entry, &mut |_| ()).unwrap();
         (
             entry.to_vec(),
-            shard.queue(QUEUE).unwrap().encode(),
+            shard.queue(QUEUE).unwrap().encode(Level(4)),
             shard.refusals().encode(),
         )
     };
@@ -77,6 +79,7 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
     });
     entry.unused(QUEUE, 9);
     let (fourth_entry, fourth_index, _) = apply(entry.take());
+    let fifth_index = Index::decode(&third_index).unwrap().encode(Level(5));
     vec![
         ("entry-1", first_entry),
         ("index-1", first_index),
@@ -87,6 +90,7 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
         ("record-4", draft.long_record()),
         ("entry-4", fourth_entry),
         ("index-4", fourth_index),
+        ("index-5", fifth_index),
     ]
 }
 

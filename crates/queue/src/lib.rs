@@ -23,6 +23,7 @@ pub mod headers;
 pub mod index;
 pub mod leader;
 pub mod mark;
+pub mod marks;
 pub mod numbers;
 mod queue;
 pub mod refusals;

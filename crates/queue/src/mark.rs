@@ -85,6 +85,12 @@ impl Mark {
         self.standing(State::Delayed, after(from_ms, delay_ms))
     }
 
+    /// The end of the message's delay, if it has or had one.
+    #[inline]
+    pub(crate) fn due_ms(self) -> Option<u64> {
+        (self.state == State::Delayed).then_some(self.at)
+    }
+
     /// The same counts in another state.
     pub(crate) fn standing(self, state: State, at: u64) -> Self {
         Self { state, at, ..self }

@@ -14,6 +14,8 @@ use warren_protocol::{OwnedValue, Table as FieldTable, Value};
 
 /// Failed deliveries that a message of a quorum queue survives, unless the queue says otherwise.
 const DELIVERY_LIMIT: i128 = 20;
+/// The first pause of a queue that asks for delayed retry, and names no minimum.
+const RETRY_MIN_MS: u64 = 1000;
 
 /// Which one applies of an argument and a policy's key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,13 +29,16 @@ enum Merge {
     ArgumentOnly,
 }
 
-const KEYS: [(&str, Merge); 18] = [
+const KEYS: [(&str, Merge); 21] = [
     ("message-ttl", Merge::Lower),
     ("expiry", Merge::Argument),
     ("expires", Merge::Lower),
     ("max-length", Merge::Lower),
     ("max-length-bytes", Merge::Lower),
     ("overflow", Merge::PolicyIfQuorum),
+    ("queue-mode", Merge::Argument),
+    ("max-in-memory-length", Merge::Lower),
+    ("max-in-memory-bytes", Merge::Lower),
     ("dead-letter-exchange", Merge::Argument),
     ("dead-letter-routing-key", Merge::Argument),
     ("dead-letter-strategy", Merge::Argument),
@@ -138,6 +143,11 @@ impl<'a> Given<'a> {
                 Some(b"reject-publish-dlx") => Overflow::RejectPublishDlx,
                 Some(_) | None => Overflow::DropHead,
             },
+            memory_length_max: match self.text("queue-mode") {
+                Some(b"lazy") => Some(0),
+                Some(_) | None => self.number("max-in-memory-length"),
+            },
+            memory_bytes_max: self.number("max-in-memory-bytes"),
             dead_letters: self.dead_letters(),
             priority_max: self
                 .number("max-priority")
@@ -169,7 +179,9 @@ impl<'a> Given<'a> {
             b"returned" => (false, true),
             _ => return None,
         };
-        let min_ms = self.number("delayed-retry-min")?;
+        let max_ms = self.number("delayed-retry-max");
+        let usual_ms = max_ms.map_or(RETRY_MIN_MS, |max_ms| max_ms.min(RETRY_MIN_MS));
+        let min_ms = self.number("delayed-retry-min").unwrap_or(usual_ms);
         let multiplier = self.value("delayed-retry-multiplier");
         let multiplier_thousandths = multiplier.and_then(|value| multiplier_thousandths(&value));
         // Without a maximum RabbitMQ's pauses do not grow, which no multiplier can mean.
@@ -178,7 +190,7 @@ impl<'a> Given<'a> {
             after_failure,
             after_return,
             min_ms,
-            max_ms: self.number("delayed-retry-max").unwrap_or(unlimited),
+            max_ms: max_ms.unwrap_or(unlimited),
             multiplier_thousandths,
         })
     }

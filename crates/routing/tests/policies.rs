@@ -518,3 +518,29 @@ fn patterns_are_read_as_the_oldest_node_reads_them() {
     w.done(quoted());
     w.table = restored(&w);
 }
+
+#[test]
+fn delayed_retry_without_a_minimum_pauses_for_a_second_or_its_maximum() {
+    let kind = || ("x-delayed-retry-type", OwnedValue::from("all"));
+    let pauses = |arguments| rules(&ruled(arguments)).retry.map(|r| [r.min_ms, r.max_ms]);
+    assert_eq!(pauses(args([kind()])), Some([1000, 1000]));
+    for (max, expected) in [(300, [300, 300]), (9000, [1000, 9000])] {
+        let max = ("x-delayed-retry-max", OwnedValue::I32(max));
+        assert_eq!(pauses(args([kind(), max])), Some(expected));
+    }
+}
+
+#[test]
+fn a_lazy_queue_and_limits_on_memory_are_rules() {
+    let memory = |w: &World| [rules(w).memory_length_max, rules(w).memory_bytes_max];
+    let mode = |mode: &str| ruled(args([("x-queue-mode", OwnedValue::from(mode))]));
+    assert_eq!(memory(&mode("lazy")), [Some(0), None]);
+    assert_eq!(memory(&mode("default")), [None, None]);
+    let mut w = ruled(args([
+        ("x-queue-type", OwnedValue::from("quorum")),
+        ("x-max-in-memory-length", OwnedValue::I32(7)),
+    ]));
+    let bytes = args([("max-in-memory-bytes", OwnedValue::I32(900))]);
+    w.done(Command::PutPolicy(policy("p", "q", 0, bytes)));
+    assert_eq!(memory(&w), [Some(7), Some(900)]);
+}

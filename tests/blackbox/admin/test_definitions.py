@@ -52,9 +52,9 @@ def test_an_export_of_rabbitmq_comes_back_equal(fresh):
     assert planned.status == 200, planned.body
     assert planned.json["queues"] == len(given["queues"]) and planned.json["creates"]["bindings"] == len(given["bindings"])
     idle = {(row["object"], row["what"]) for row in planned.json["without_effect"]}
-    for expected in (("queue 'lost' in vhost 'shop'", "x-queue-mode"), ("policy 'mirrors' in vhost 'shop'", "ha-mode"),
-                     ("parameter 'old-orders' of component 'shovel' in vhost 'shop'", "component shovel")):
+    for expected in (("policy 'mirrors' in vhost 'shop'", "ha-mode"), ("parameter 'old-orders' of component 'shovel' in vhost 'shop'", "component shovel")):
         assert expected in idle, idle
+    assert ("queue 'lost' in vhost 'shop'", "x-queue-mode") not in idle
     assert node.get("vhosts").json[0]["name"] == "/" and len(node.get("vhosts").json) == 1, "a dry run changes nothing"
     assert node.ask("POST", "definitions", given).status == 204
     back = node.get("definitions").json
@@ -196,12 +196,12 @@ def test_who_may_not(cluster, segment):
 
 def test_the_command_line_tells_what_it_would_do_and_what_has_no_effect(cluster, tmp_path):
     file = tmp_path / "d.json"
-    file.write_text(json.dumps({"vhosts": [{"name": "cli"}], "queues": [{"name": "q", "vhost": "cli", "durable": True, "arguments": {"x-queue-mode": "lazy", "x-queue-version": 2}}]}))
+    file.write_text(json.dumps({"vhosts": [{"name": "cli"}], "queues": [{"name": "q", "vhost": "cli", "durable": True, "arguments": {"x-queue-mood": "lazy", "x-queue-version": 2}}]}))
     try:
         planned = cluster.run("definitions", "import", str(file), "--dry-run").stdout
-        assert "new 1 vhosts, 1 queues; what was there before is as it was" in planned and "queue 'q' in vhost 'cli': x-queue-mode, x-queue-version" in planned
+        assert "new 1 vhosts, 1 queues; what was there before is as it was" in planned and "queue 'q' in vhost 'cli': x-queue-mood, x-queue-version" in planned
         done = cluster.run("definitions", "import", str(file))
-        assert "new 1 vhosts, 1 queues" in done.stderr and "x-queue-mode, x-queue-version" in done.stderr and not done.stdout
+        assert "new 1 vhosts, 1 queues" in done.stderr and "x-queue-mood, x-queue-version" in done.stderr and not done.stdout
         again = cluster.run("definitions", "import", str(file), "--dry-run", "--output", "json")
         assert json.loads(again.stdout)["creates"]["queues"] == 0
         assert not cluster.run("definitions", "import", str(file), "--quiet").stderr

@@ -47,8 +47,10 @@ async fn what_has_no_effect_is_told_to_who_declares_it() {
         ),
         (
             "policies/%2F/p",
-            policy(json!({"target-group-size": 3, "max-length": 3, "queue-mode": "lazy"})),
-            Some("queue-mode"),
+            policy(
+                json!({"target-group-size": 3, "max-length": 3, "queue-mode": "lazy", "queue-leader-locator": "balanced", "queue-version": 2}),
+            ),
+            Some("queue-version"),
         ),
         (
             "policies/%2F/a",
@@ -57,8 +59,13 @@ async fn what_has_no_effect_is_told_to_who_declares_it() {
         ),
         (
             "operator-policies/%2F/p",
-            policy(json!({"expires": 3, "max-in-memory-length": 3})),
-            Some("max-in-memory-length"),
+            policy(json!({"expires": 3, "max-in-memory-length": 3, "queue-version": 2})),
+            Some("queue-version"),
+        ),
+        (
+            "queues/%2F/in-memory",
+            json!({"arguments": {"x-queue-mode": "lazy", "x-queue-leader-locator": "balanced"}}),
+            Some("x-queue-mode"),
         ),
     ] {
         for expected in [201, 204] {

@@ -436,7 +436,7 @@ async fn a_dry_run_checks_everything_and_changes_nothing() {
     let api = ready().await;
     let definitions = json!({
         "vhosts": [{"name": "v"}],
-        "queues": [{"name": "q", "vhost": "v", "durable": true, "auto_delete": false, "arguments": {"x-max-length": 3, "x-queue-mode": "lazy", "mine": 1}}],
+        "queues": [{"name": "q", "vhost": "v", "durable": true, "auto_delete": false, "arguments": {"x-max-length": 3, "x-queue-mode": "lazy", "x-queue-version": 2, "mine": 1}}],
         "bindings": [{"source": "amq.direct", "vhost": "v", "destination": "q", "destination_type": "queue", "routing_key": "k", "arguments": {}}],
     });
     let before = api.get("routing/digest").await;
@@ -450,7 +450,7 @@ async fn a_dry_run_checks_everything_and_changes_nothing() {
     expected["changes"] = counts(0, 0, 0);
     expected["changed_users"] = json!([]);
     expected["without_effect"] =
-        json!([{"object": "queue 'q' in vhost 'v'", "what": "x-queue-mode"}]);
+        json!([{"object": "queue 'q' in vhost 'v'", "what": "x-queue-version"}]);
     assert_eq!(answer, expected);
     let bad = json!({"queues": [{"name": "amq.x", "vhost": "/"}]});
     let (status, ..) = api.post("definitions?dry_run=true", bad).await;

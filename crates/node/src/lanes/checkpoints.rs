@@ -15,7 +15,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use warren_model::planted;
-use warren_model::{NodeId, QueueId, ShardId};
+use warren_model::{Level, NodeId, QueueId, ShardId};
 use warren_storage::{Place, Scan, Space, StateStore, StorageError, Write};
 
 /// A replica that is behind may hold up so many times what a log may have.
@@ -101,7 +101,7 @@ impl Lane {
             let _ = done.send(Err(StorageError::Closed));
             return;
         };
-        let (state, messages) = hosted.changes(shard, position);
+        let (state, messages) = hosted.changes(shard, position, self.now.level);
         let written = store.write_spaces(vec![(Space::Message, messages), (Space::Queue, state)]);
         sync_then(&self.node, store, written, done);
     }
@@ -288,7 +288,12 @@ impl Hosted {
     }
 
     /// The changes since the last checkpoint, for the spaces of state and of messages.
-    fn changes(&mut self, shard: ShardId, position: &[u8]) -> (Vec<Write>, Vec<Write>) {
+    fn changes(
+        &mut self,
+        shard: ShardId,
+        position: &[u8],
+        level: Level,
+    ) -> (Vec<Write>, Vec<Write>) {
         let generation = self.generation;
         let may_delete = !self.is_viewed();
         let (mut state, mut messages) = (Vec::new(), Vec::new());
@@ -309,7 +314,7 @@ impl Hosted {
                 shard,
                 generation,
                 id,
-                index.encode().into(),
+                index.encode(level).into(),
             ));
             if let Some(occupied) = self.stored.get_mut(&id).filter(|_| may_delete) {
                 for run in occupied.take_gone(index) {

@@ -130,8 +130,9 @@ impl Iterator for View {
             self.queue = queue;
             let mut key = vec![state_keys::QUEUE];
             key.extend_from_slice(&queue.0.to_be_bytes());
-            self.ready
-                .push_back(Ok((key.into(), index.all_stored().encode().into())));
+            let level = self.node.metadata().table().level();
+            let stored = index.all_stored().encode(level);
+            self.ready.push_back(Ok((key.into(), stored.into())));
             self.extents = index.extents_from(0).cloned().collect();
         }
     }

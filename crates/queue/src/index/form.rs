@@ -5,6 +5,8 @@
 //! version 2   2 next (8) delivered (8) marks (4) { position (8) mark (18) }*
 //!               expiring (8) paused (1) has active (1) [consumer (28)] { extent traits }*
 //! version 3   3 unused (8), then as version 2 from `next` on; only while `unused` is not 0
+//! version 4   4, then as version 3 with pages (see `marks/form.rs`) for the marks and their number;
+//!               from level 5 on, while there are marks
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bits of those that are gone]
 //! traits      arrived (8) body bytes (8) priorities (4) { is set (1) priority (1) }*
@@ -15,27 +17,27 @@
 use super::{Extent, Index, Location, Traits};
 use crate::codec::{Read, put_consumer, put_u32, put_u64};
 use crate::mark::Mark;
+use crate::marks::Marks;
+use warren_model::Level;
 
 /// The entry of an extent that lies in the state store. No entry has this index.
 const STORED: u64 = u64::MAX;
 
 impl Index {
-    /// The index as bytes, to be stored.
-    pub fn encode(&self) -> Vec<u8> {
+    /// The index as bytes, to be stored in a cluster of this level.
+    pub fn encode(&self, level: Level) -> Vec<u8> {
+        let is_paged = level >= Level::PAGED_MARKS && self.second_form && !self.marks.is_empty();
         let mut out = match self.unused_ms {
+            unused_ms if is_paged => [&[4][..], &unused_ms.to_le_bytes()].concat(),
             0 => vec![1 + u8::from(self.second_form)],
             unused_ms => [&[3][..], &unused_ms.to_le_bytes()].concat(),
         };
         put_u64(&mut out, self.next);
         put_u64(&mut out, self.delivered_to);
-        put_u32(&mut out, self.marks.len() as u32);
-        for (position, mark) in &self.marks {
-            put_u64(&mut out, *position);
-            if self.second_form {
-                mark.encode(&mut out);
-            } else {
-                put_u32(&mut out, mark.returns);
-            }
+        if is_paged {
+            self.marks.encode(&mut out);
+        } else {
+            encode_marks(&self.marks, self.second_form, &mut out);
         }
         if self.second_form {
             put_u64(&mut out, self.expiring_to);
@@ -56,10 +58,11 @@ impl Index {
     /// Reads back what [`Index::encode`] made. None if it is damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut read = Read(bytes);
-        let (second_form, unused_ms) = match read.take()? {
-            [1] => (false, 0),
-            [2] => (true, 0),
-            [3] => (true, read.u64()?),
+        let [version] = read.take()?;
+        let (second_form, unused_ms) = match version {
+            1 => (false, 0),
+            2 => (true, 0),
+            3 | 4 => (true, read.u64()?),
             _ => return None,
         };
         let mut index = Self {
@@ -70,8 +73,11 @@ impl Index {
             dirty: false,
             ..Self::default()
         };
-        let marks = (0..read.u32()?).map(|_| decode_mark(&mut read, second_form));
-        index.marks = marks.collect::<Option<_>>()?;
+        index.marks = if version == 4 {
+            Marks::decode(&mut read)?
+        } else {
+            decode_marks(&mut read, second_form)?
+        };
         if second_form {
             (index.expiring_to, index.paused) = (read.u64()?, read.flag()?);
             if read.flag()? {
@@ -94,6 +100,27 @@ impl Index {
         }
         Some(index)
     }
+}
+
+fn encode_marks(marks: &Marks, second_form: bool, out: &mut Vec<u8>) {
+    put_u32(out, marks.count() as u32);
+    for (position, mark) in marks.iter() {
+        put_u64(out, position);
+        if second_form {
+            mark.encode(out);
+        } else {
+            put_u32(out, mark.returns);
+        }
+    }
+}
+
+fn decode_marks(read: &mut Read<'_>, second_form: bool) -> Option<Marks> {
+    let mut marks = Marks::default();
+    for _ in 0..read.u32()? {
+        let (position, mark) = decode_mark(read, second_form)?;
+        marks.insert(position, mark);
+    }
+    Some(marks)
 }
 
 fn decode_mark(read: &mut Read<'_>, second_form: bool) -> Option<(u64, Mark)> {

@@ -14,7 +14,8 @@ mod form;
 pub use extent::{Extent, Location, Traits};
 
 use crate::mark::Mark;
-use std::collections::{BTreeMap, VecDeque};
+use crate::marks::Marks;
+use std::collections::VecDeque;
 use warren_model::ConsumerId;
 
 /// Positions of a queue start here: 0 is no position.
@@ -34,7 +35,7 @@ pub struct Index {
     live: u64,
     bytes: u64,
     dead: usize,
-    marks: BTreeMap<u64, Mark>,
+    marks: Marks,
     delivered_to: u64,
     expiring_to: u64,
     paused: bool,
@@ -54,7 +55,7 @@ impl Default for Index {
             live: 0,
             bytes: 0,
             dead: 0,
-            marks: BTreeMap::new(),
+            marks: Marks::default(),
             delivered_to: 0,
             expiring_to: 0,
             paused: false,
@@ -99,11 +100,11 @@ impl Index {
 
     /// How often the message at `position` was put back.
     pub fn returns(&self, position: u64) -> u32 {
-        self.marks.get(&position).map_or(0, |mark| mark.returns)
+        self.marks.get(position).map_or(0, |mark| mark.returns)
     }
 
     /// The marks of messages that have one, by position.
-    pub fn marks(&self) -> &BTreeMap<u64, Mark> {
+    pub fn marks(&self) -> &Marks {
         &self.marks
     }
 
@@ -188,9 +189,7 @@ impl Index {
             self.live -= u64::from(removed);
             self.trim();
             if !self.marks.is_empty() {
-                self.marks
-                    .extract_if(position..end, |_, _| true)
-                    .for_each(drop);
+                self.marks.remove(position..end);
             }
         }
         removed
@@ -210,8 +209,9 @@ impl Index {
     /// A message was put back. One that is not there is passed over.
     pub fn put_back(&mut self, position: u64) {
         if self.find(position).is_some() {
-            let mark = self.marks.entry(position).or_default();
+            let mut mark = self.marks.get(position).unwrap_or_default();
             mark.returns = mark.returns.saturating_add(1);
+            self.marks.insert(position, mark);
             self.dirty = true;
         }
     }
@@ -334,6 +334,7 @@ impl Index {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+    use warren_model::Level;
 
     fn at(index: u64) -> Location {
         Location::Entry {
@@ -406,7 +407,7 @@ mod tests {
             assert_eq!(positions(&index), model);
             assert_eq!(model.is_empty(), index.bytes() == 0);
             assert_eq!(positions(&index.all_stored()), model);
-            let back = Index::decode(&index.encode()).unwrap();
+            let back = Index::decode(&index.encode(Level::NEWEST)).unwrap();
             assert_eq!(positions(&back), model);
             assert_eq!(
                 (back.next(), back.live(), back.bytes(), back.oldest_entry()),
@@ -446,7 +447,7 @@ mod tests {
         assert!(index.find(49_999).is_some() && index.find(50_003).is_none());
         assert_eq!(index.oldest_entry(), Some(99_991));
         assert_eq!(
-            Index::decode(&index.encode()).map(|i| i.live()),
+            Index::decode(&index.encode(Level::NEWEST)).map(|i| i.live()),
             Some(99_993)
         );
     }
@@ -459,7 +460,7 @@ mod tests {
         index.put_back(first);
         index.put_back(first + 9);
         assert_eq!((index.returns(first), index.returns(first + 9)), (2, 0));
-        let back = Index::decode(&index.encode()).unwrap();
+        let back = Index::decode(&index.encode(Level::NEWEST)).unwrap();
         assert_eq!(back.returns(first), 2);
         index.remove(first, 1);
         assert_eq!(index.returns(first), 0);
@@ -472,14 +473,20 @@ mod tests {
         index.arrive(100, 2, at(2));
         index.remove(50, 3);
         index.put_back(7);
-        let bytes = index.encode();
-        for end in 0..bytes.len() {
-            assert_ne!(Index::decode(&bytes[..end]).as_ref(), Some(&index));
-        }
-        for at in 0..bytes.len() {
-            let mut bad = bytes.clone();
-            bad[at] ^= 0x80;
-            let _ = Index::decode(&bad);
+        let mut paged = index.clone();
+        paged.mark(120, 20, Mark::default().delayed(5, 5));
+        for (index, version) in [(index, 1), (paged, 4)] {
+            let bytes = index.encode(Level::NEWEST);
+            assert_eq!(bytes[0], version);
+            assert_eq!(Index::decode(&bytes).unwrap().marks, index.marks);
+            for end in 0..bytes.len() {
+                assert_ne!(Index::decode(&bytes[..end]).as_ref(), Some(&index));
+            }
+            for at in 0..bytes.len() {
+                let mut bad = bytes.clone();
+                bad[at] ^= 0x80;
+                let _ = Index::decode(&bad);
+            }
         }
     }
 }

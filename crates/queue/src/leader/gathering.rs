@@ -46,6 +46,10 @@ impl Gathering {
         self.missing.is_empty()
     }
 
+    pub(super) fn awaits(&self, node: NodeId) -> bool {
+        self.missing.contains(&node)
+    }
+
     pub(super) fn answered(&mut self, node: NodeId) {
         self.missing.remove(&node);
     }

@@ -7,11 +7,13 @@
 
 use super::proposals::Due;
 use super::served::Served;
+use super::serving::Term;
 use super::surroundings::Surroundings;
 use super::{Leader, Turn};
 use crate::calls::{Answer, Ask, Operation, Question, ToSession};
 use crate::index::{GOT_FROM, IN_USE, Index};
-use crate::queue::{Context, Service};
+use crate::queue::{Context, Service, consumers_of};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use warren_model::{ConsumerId, QueueId, SessionId, Subscription, planted};
 
@@ -41,6 +43,12 @@ impl Leader {
         if !self.open(id, turn) {
             let answer = question.ask.answer_of_deleted_queue();
             return turn.out.outbox.answer(session, question.id, answer);
+        }
+        if self.may_be_stale(&question) {
+            return turn
+                .out
+                .outbox
+                .answer(session, question.id, Answer::NotHere);
         }
         if question.ask.consumer().is_some() {
             self.sessions.entry(session).or_default().insert(id);
@@ -77,6 +85,19 @@ impl Leader {
                 .retain(|(_, q)| (q.session, q.id) != (session, question.id));
         });
         self.consider(turn.now.steady, question, turn);
+    }
+
+    /// A stalled link may bring a question late that was meant for an earlier term of this node, and
+    /// that another leader has answered meanwhile: a purge would take what was published since.
+    /// None can come behind its node's report to this term, and a session that still waits for its
+    /// answer asks again.
+    fn may_be_stale(&self, question: &Question) -> bool {
+        let is_early = |term: &Term| term.gathering.awaits(question.session.node);
+        let takes = matches!(
+            question.ask,
+            Ask::Get { .. } | Ask::Purge | Ask::Delete { .. }
+        );
+        takes && self.term.as_ref().is_some_and(is_early)
     }
 
     /// Asks a queue again what has had to wait.
@@ -193,7 +214,13 @@ impl Served {
             }
             Ask::Cancel { consumer } if self.queue.cancel(id(consumer)) => Answered::WhenUnused,
             Ask::Cancel { .. } | Ask::Fence => Answered::Now(Answer::Done),
-            Ask::Get { consumer, no_ack } => Answered::Now(self.get(id(consumer), *no_ack, around)),
+            // Around a change of leader a session may ask twice. The first answer is on its way,
+            // and a second message would go back, to be overtaken by the next get.
+            Ask::Get { consumer, no_ack } => match self.last_gets.insert(id(consumer), question.id)
+            {
+                Some(last) if last == question.id => Answered::Already,
+                Some(_) | None => Answered::Now(self.get(id(consumer), *no_ack, around)),
+            },
             Ask::Purge => Answered::WhenApplied(Answer::Counted(self.queue.purge())),
             Ask::Delete { .. } => {
                 self.deletions += 1;
@@ -221,6 +248,8 @@ impl Served {
         around: &mut Surroundings<'_>,
     ) -> Answered {
         let terms = self.terms.remove(&consumer).unwrap_or_default();
+        // A message whose answer is still on its way goes back now, and is to be got again.
+        self.last_gets.remove(&consumer);
         // The answer goes before the first delivery.
         around
             .outbox()
@@ -289,17 +318,21 @@ impl Served {
     }
 
     /// These consumers and getters are gone, or will ask anew: nothing is done for them later.
-    pub(super) fn withdraw(&mut self, is_gone: impl Fn(ConsumerId) -> bool) {
-        self.terms.retain(|id, _| !is_gone(*id));
+    pub(super) fn withdraw(&mut self, gone: RangeInclusive<ConsumerId>) {
+        self.terms.retain(|id, _| !gone.contains(id));
+        let last_gets = self.last_gets.extract_if(gone.clone(), |_, _| true);
+        last_gets.for_each(drop);
         self.waiting.retain(|(_, Question { session, ask, .. })| {
             let session = *session;
             !ask.consumer()
-                .is_some_and(|number| is_gone(ConsumerId { session, number }))
+                .is_some_and(|number| gone.contains(&ConsumerId { session, number }))
         });
     }
 
     /// Whether a session has a consumer or getter here, or is about to.
     pub(super) fn knows(&self, session: SessionId) -> bool {
-        self.queue.knows(session) || self.waiting.iter().any(|(_, q)| q.session == session)
+        self.queue.knows(session)
+            || self.waiting.iter().any(|(_, q)| q.session == session)
+            || self.last_gets.range(consumers_of(session)).next().is_some()
     }
 }

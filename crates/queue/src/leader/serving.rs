@@ -24,7 +24,7 @@ pub(super) struct Term {
     pub(super) number: u64,
     pub(super) proposals: Proposals,
     pub(super) intake: Intake,
-    gathering: Gathering,
+    pub(super) gathering: Gathering,
     /// By queue: messages before this position may have been delivered by an earlier leader.
     inherited: BTreeMap<QueueId, u64>,
     /// Queues that have had consumers, of which it is not known yet whether they have one now.

@@ -5,6 +5,7 @@ use super::surroundings::Surroundings;
 use super::{Leader, Turn};
 use crate::calls::{Call, ConsumerCall};
 use crate::cause::Cause;
+use crate::queue::consumers_of;
 use warren_model::{Credit, Incarnation, NodeId, SessionId};
 
 impl Leader {
@@ -17,7 +18,7 @@ impl Leader {
                 Call::Grant(count) => served.queue.grant(id, count, around),
                 Call::ByLeave(by_leave) => served.queue.set_by_leave(id, by_leave, around),
                 Call::Release => {
-                    served.withdraw(|asking| asking == id);
+                    served.withdraw(id..=id);
                     return served.queue.release(id, around);
                 }
             }
@@ -58,7 +59,7 @@ impl Leader {
                 self.leave(session, Cause::NodeLost, turn);
             }
             self.in_queues_of(session, turn, |served, _| {
-                served.withdraw(|asking| asking.session == session);
+                served.withdraw(consumers_of(session));
                 served.queue.session_away(session);
                 false
             });
@@ -86,7 +87,7 @@ impl Leader {
 
     fn leave(&mut self, session: SessionId, cause: Cause, turn: &mut Turn<'_>) {
         self.in_queues_of(session, turn, |served, around| {
-            served.withdraw(|asking| asking.session == session);
+            served.withdraw(consumers_of(session));
             served.queue.session_gone(session, cause, around)
         });
         self.sessions.remove(&session);

@@ -9,7 +9,14 @@ use super::holdings::Holdings;
 use super::{ConsumeError, Sink};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use warren_model::{ConsumerId, Credit, SessionId, Subscription, Terms, planted};
+
+/// All ids that consumers and getters of a session can have.
+pub(crate) fn consumers_of(session: SessionId) -> RangeInclusive<ConsumerId> {
+    let id = |number| ConsumerId { session, number };
+    id(0)..=id(u32::MAX)
+}
 
 /// A consumer and what it may take.
 #[derive(Debug)]
@@ -298,11 +305,10 @@ impl Consumers {
     }
 
     pub(super) fn of_session(&self, session: SessionId) -> Vec<ConsumerId> {
-        let range = ConsumerId { session, number: 0 }..=ConsumerId {
-            session,
-            number: u32::MAX,
-        };
-        self.index.range(range).map(|(id, _)| *id).collect()
+        self.index
+            .range(consumers_of(session))
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Removes a consumer or getter and returns its messages, which the caller puts back at once.

@@ -210,16 +210,17 @@ impl Queue {
     #[inline]
     pub(super) fn is_redelivery(&self, position: u64) -> bool {
         let inherited = self.replicated.as_ref().map_or(0, |r| r.inherited);
-        position < inherited || self.marks.get(&position).is_some_and(|m| m.returns > 0)
+        position < inherited || self.marks.get(position).is_some_and(|m| m.returns > 0)
     }
 
     #[inline]
     fn send_taken(&mut self, to: ConsumerId, position: u64, sink: &mut impl Sink) -> u32 {
         let redelivered = self.is_redelivery(position);
         self.flow.redeliver += u64::from(redelivered);
-        let counts = self.marks.get(&position).filter(|_| self.rules.quorum);
+        let counts = self.marks.get(position).filter(|_| self.rules.quorum);
         let record = self.records.get(position);
         record.map_or(0, |record| {
+            let counts = counts.as_ref();
             send(to, (position, &record), (redelivered, counts), sink)
         })
     }

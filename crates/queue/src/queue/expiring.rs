@@ -20,6 +20,9 @@ const NEVER: u64 = u64::MAX;
 const STALE_MIN: u64 = 1024;
 /// Consumer timeouts are looked for this often at most: each look costs what consumers hold.
 const TIMEOUT_PAUSE_MS: u64 = 100;
+/// The least time to live while a consumer needs its channel's leave for each message: it could
+/// take none at once, and a time to live of 0 would end them all.
+const ASKING_MS: u64 = 50;
 
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
@@ -73,7 +76,7 @@ impl Queue {
 
     /// When an operator returned a parked message; 0 for others.
     pub(super) fn unparked_ms(&self, position: u64) -> u64 {
-        let mark = self.marks.get(&position);
+        let mark = self.marks.get(position);
         mark.filter(|mark| mark.state == State::Ready)
             .map_or(0, |mark| mark.at)
     }
@@ -89,6 +92,9 @@ impl Queue {
             NEVER => NEVER,
             ttl_ms if planted!(ExpiresEarly) => after(self.waiting_since_ms(seen), ttl_ms / 2),
             ttl_ms if planted!(ExpiresLate) => after(self.waiting_since_ms(seen), ttl_ms * 2),
+            ttl_ms if ttl_ms < ASKING_MS && self.consumers.any_waits_for_leave() => {
+                after(self.waiting_since_ms(seen), ASKING_MS)
+            }
             ttl_ms => after(self.waiting_since_ms(seen), ttl_ms),
         }
     }
@@ -279,7 +285,7 @@ impl Queue {
             && due_ms <= now_ms
             && self.step()
         {
-            let mark = self.marks.get(&position).copied().unwrap_or_default();
+            let mark = self.marks.get(position).unwrap_or_default();
             let seen = match self.see(position, context) {
                 Ok(seen) => seen,
                 Err(Miss::Lost) => {

@@ -30,6 +30,7 @@ mod settling;
 mod tests;
 
 pub(crate) use arriving::Admission;
+pub(crate) use consumers::consumers_of;
 pub(crate) use context::{Change, Context, Delivery, Sink};
 pub use dying::{DeadLetter, Fate, PARKED_MAX};
 pub(crate) use reading::Want;
@@ -37,7 +38,8 @@ pub(crate) use records::{Record, Records};
 
 use crate::cause::Cause;
 use crate::index::FIRST;
-use crate::mark::{Mark, State};
+use crate::mark::Mark;
+use crate::marks::Marks;
 use crate::numbers::{Counts, Flow};
 use consumers::Consumers;
 use counting::Counting;
@@ -45,7 +47,7 @@ use dying::Dead;
 use expiring::Expiry;
 use ready::{RETURNED, Rank, Ready};
 use replicated::Replicated;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use warren_model::Rules;
 use warren_model::head::Head;
@@ -102,7 +104,7 @@ pub(crate) struct Queue {
     unacked: u64,
     unacked_bytes: u64,
     /// Of messages that are ready, held or delayed.
-    marks: BTreeMap<u64, Mark>,
+    marks: Marks,
     /// End of the delay, and position.
     delayed: BTreeSet<(u64, u64)>,
     /// Body bytes; an estimate for messages that an earlier leader delayed.
@@ -247,8 +249,7 @@ impl Queue {
     /// The end of a message's delay, if it has or had one.
     #[inline]
     fn due_ms(&self, position: u64) -> Option<u64> {
-        let mark = self.marks.get(&position)?;
-        (mark.state == State::Delayed).then_some(mark.at)
+        self.marks.get(position)?.due_ms()
     }
 
     /// A message's priority in this queue.
@@ -266,9 +267,8 @@ impl Queue {
     fn begin_priorities(&mut self) {
         self.has_priorities = true;
         let returned = self.marks.iter().filter(|(_, mark)| mark.returns > 0);
-        for (&position, mark) in returned.filter(|_| self.rules.quorum) {
-            let due_ms = (mark.state == State::Delayed).then_some(mark.at);
-            self.ready.rerank(RETURNED, position, due_ms);
+        for (position, mark) in returned.filter(|_| self.rules.quorum) {
+            self.ready.rerank(RETURNED, position, mark.due_ms());
         }
     }
 
@@ -295,7 +295,7 @@ impl Queue {
     fn remove(&mut self, position: u64, cause: Cause) {
         self.records.release(position);
         if !self.marks.is_empty() {
-            self.marks.remove(&position);
+            self.marks.remove(position..position + 1);
         }
         self.log(Change::Removed(position..position + 1, cause));
     }

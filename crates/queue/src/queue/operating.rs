@@ -107,9 +107,7 @@ impl Queue {
         self.delayed_bytes = 0;
         for run in ready.runs() {
             self.records.release_run(run.clone());
-            self.marks
-                .extract_if(run.clone(), |_, _| true)
-                .for_each(drop);
+            self.marks.remove(run.clone());
             self.log(Change::Removed(run, Cause::Purged));
         }
         let mut delayed: Vec<u64> = delayed.into_iter().map(|(_, position)| position).collect();

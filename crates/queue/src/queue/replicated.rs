@@ -54,7 +54,7 @@ impl Queue {
         };
         queue.consumers.active = index.active();
         queue.expiry.own_to = index.expiring_to();
-        let mut marks = index.marks().keys().copied().peekable();
+        let mut marks = index.marks().iter().map(|(at, _)| at).peekable();
         for extent in index.extents_from(0) {
             extent.each_run(|mut run, property| {
                 let rank = queue.priority(property.filter(|_| !planted!(PrioritiesForgotten)));
@@ -68,22 +68,37 @@ impl Queue {
                 }
             });
         }
-        for (position, mark) in index.marks() {
-            if let Some((extent, n)) = index.find(*position) {
-                queue.restore_marked(extent, n, *mark);
+        // Sorted at once they take less time, and fill the tree's nodes.
+        let mut delayed = Vec::new();
+        queue.marks = index.marks().clone();
+        let mut extents = index.extents_from(0).peekable();
+        for (position, mark) in index.marks().iter() {
+            while extents.next_if(|extent| extent.end() <= position).is_some() {}
+            // Only messages that are there have marks.
+            if let Some(extent) = extents.peek().filter(|extent| extent.first <= position) {
+                let n = (position - extent.first) as u32;
+                queue.restore_marked((extent, n), mark, &mut delayed);
             }
         }
+        delayed.sort_unstable();
+        queue.delayed = delayed.into_iter().collect();
         queue.reconsider_deadlines();
         queue.doubt_bytes();
         queue
     }
 
-    fn restore_marked(&mut self, extent: &Extent, n: u32, mut mark: Mark) {
+    fn restore_marked(
+        &mut self,
+        (extent, n): (&Extent, u32),
+        mut mark: Mark,
+        delayed: &mut Vec<(u64, u64)>,
+    ) {
         let position = extent.first + u64::from(n);
         if (planted!(DeathsForgotten) && matches!(mark.state, State::Dying(_)))
             || (planted!(DelaysForgotten) && mark.state == State::Delayed)
         {
             mark = mark.standing(State::Ready, 0);
+            self.marks.insert(position, mark);
         }
         match mark.state {
             State::Ready => {
@@ -92,13 +107,15 @@ impl Queue {
                     .insert(rank, position..position + 1, extent.body_bytes_of(1));
             }
             State::Delayed => {
-                self.delayed.insert((mark.at, position));
+                delayed.push((mark.at, position));
                 self.delayed_bytes += extent.body_bytes_of(1);
             }
-            State::Dying(reason) => return self.dead().restore_dying(position, mark.at, reason),
-            State::Parked(reason) => return self.dead().restore_parked(position, mark.at, reason),
+            State::Dying(reason) => self.dead().restore_dying(position, mark.at, reason),
+            State::Parked(reason) => self.dead().restore_parked(position, mark.at, reason),
         }
-        self.marks.insert(position, mark);
+        if matches!(mark.state, State::Dying(_) | State::Parked(_)) {
+            self.marks.remove(position..position + 1);
+        }
     }
 
     /// Whether the record of a message that arrives now stays in memory.
@@ -108,6 +125,7 @@ impl Queue {
         self.replicated.is_none()
             || (self.consumers.len() > 0
                 && self.records.bytes() <= HOT_BYTES
+                && (self.rules).has_memory_behind(self.ready.len(), self.ready.bytes)
                 && (self.ready.len() == 0 || self.records.get(self.next - 1).is_some()))
     }
 

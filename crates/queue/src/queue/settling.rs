@@ -84,7 +84,7 @@ impl Queue {
     /// A message that was held goes back to its place, unless the rules delay it or end it.
     pub(super) fn put_back(&mut self, holding: &Holding, cause: Cause, context: &mut impl Context) {
         let position = holding.position;
-        let mut mark = self.marks.get(&position).copied().unwrap_or_default();
+        let mut mark = self.marks.get(position).unwrap_or_default();
         mark.returns = mark.returns.saturating_add(1);
         mark.failures = mark.failures.saturating_add(u32::from(cause.is_failure()));
         if self

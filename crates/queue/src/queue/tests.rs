@@ -380,7 +380,11 @@ fn feed(queue: &mut Queue, position: u64, number: u8, held: Option<ConsumerId>, 
     let service = std::mem::replace(&mut queue.service, Service::Suspended);
     queue.arrive(position, &record, out);
     if number >= 128 {
-        queue.marks.entry(position).or_default().returns = 1;
+        let returned = Mark {
+            returns: 1,
+            ..Mark::default()
+        };
+        queue.marks.insert(position, returned);
     }
     if let Some(holder) = held.map(|id| queue.consumers.holder_at(id)) {
         assert!(queue.claim(holder, position, out));

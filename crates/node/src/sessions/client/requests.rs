@@ -214,8 +214,9 @@ impl Client {
         }
     }
 
-    /// A get that is asked again over a new link may be answered twice. The second message would
-    /// be held for as long as the channel lasts, though its client never sees it.
+    /// A get that is asked again may be answered twice: by an earlier release, or if its getter was
+    /// attached anew in between. A second message would be held for as long as the channel lasts,
+    /// though its client never sees it.
     fn give_back_unwanted(&mut self, id: u64, deliveries: &Deliveries) {
         for item in &deliveries.items {
             // An earlier leader's deliveries are void, and both answers may bring one message.

@@ -70,5 +70,5 @@ fn the_messages_of_a_lost_node_wait_for_the_timeout_and_have_not_failed() {
     rig.pass(1);
     assert_eq!(rig.ready(), [1, 2]);
     let marks = rig.state.queue(QUEUE).unwrap().marks();
-    assert_eq!([marks[&1].failures, marks[&2].failures], [0, 1]);
+    assert_eq!([1, 2].map(|at| marks.get(at).unwrap().failures), [0, 1]);
 }

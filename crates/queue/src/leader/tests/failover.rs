@@ -227,5 +227,33 @@ fn before_level_3_nothing_is_written_that_older_nodes_cannot_read() {
             "{op:?}"
         );
     }
-    assert_eq!(rig.state.queue(QUEUE).unwrap().encode()[0], 1);
+    assert_eq!(rig.state.queue(QUEUE).unwrap().encode(Level::NEWEST)[0], 1);
+}
+
+#[test]
+fn a_get_that_is_asked_twice_takes_one_message_unless_its_answer_may_be_lost() {
+    let mut rig = Rig::replicated(Rules::default());
+    let again = |rig: &mut Rig| {
+        rig.questions -= 1;
+        rig.get().map(|got| got.number)
+    };
+    assert!(rig.get().is_none());
+    rig.publish([plain(1), plain(2), plain(3)]);
+    assert_eq!(again(&mut rig), None, "it has found the queue empty");
+    assert_eq!(rig.get().map(|got| got.number), Some(1));
+    assert_eq!(again(&mut rig), None);
+    rig.act(|leader, turn| leader.link_lost(NODE, turn));
+    assert_eq!(again(&mut rig), Some(1));
+    assert_eq!(rig.ready(), [2, 3]);
+}
+
+#[test]
+fn a_purge_that_may_be_meant_for_an_earlier_term_takes_nothing() {
+    let mut rig = with_messages(2);
+    rig.elect();
+    assert!(matches!(rig.ask(Ask::Purge), Some(Answer::NotHere)));
+    assert!(rig.get().is_none());
+    rig.gathered();
+    assert_eq!(rig.ready(), [1, 2]);
+    assert!(matches!(rig.ask(Ask::Purge), Some(Answer::Counted(2))));
 }

@@ -2,7 +2,7 @@
 
 use super::rig::Rig;
 use crate::testing::{Draft, plain};
-use warren_model::Rules;
+use warren_model::{Rules, Settlement};
 
 const COUNT: u64 = 20_000;
 const BYTES: usize = COUNT as usize * 1000;
@@ -83,4 +83,32 @@ fn messages_out_of_order_are_read_many_at_once() {
     rig.consume(1, 0, 0);
     assert_eq!(rig.delivered().len(), 5000);
     assert!(rig.reads < 100, "{}", rig.reads);
+}
+
+#[test]
+fn messages_beyond_a_limit_on_memory_wait_in_the_log() {
+    let kept = |memory_length_max, memory_bytes_max| {
+        let mut rig = Rig::replicated(Rules {
+            memory_length_max,
+            memory_bytes_max,
+            ..Rules::default()
+        });
+        rig.consume(1, 1, 0);
+        for number in 100..200 {
+            rig.publish([plain(number)]);
+        }
+        let bytes = rig.leader.memory_bytes();
+        for number in 100..200 {
+            let got = rig.got.remove(0);
+            assert_eq!(got.number, number);
+            rig.settle(&got, Settlement::Accept);
+        }
+        bytes
+    };
+    // The consumer holds one.
+    let each = kept(None, None) / 100;
+    assert!(each > 0);
+    assert_eq!(kept(Some(9), None), 10 * each);
+    assert_eq!(kept(None, Some(1)), 2 * each);
+    assert_eq!(kept(Some(0), None), 0);
 }

@@ -104,7 +104,7 @@ pub(super) struct Rig {
     /// Refused items, by batch.
     pub(super) outcomes: BTreeMap<u64, Vec<u32>>,
     pub(super) answers: Vec<Answer>,
-    questions: u64,
+    pub(super) questions: u64,
     pub(super) got: Vec<Got>,
     pub(super) others: Vec<ToSession>,
 }
@@ -272,7 +272,7 @@ impl Rig {
         let queues = self
             .state
             .queues()
-            .map(|(id, index)| (id, Index::decode(&index.encode()).unwrap()));
+            .map(|(id, index)| (id, Index::decode(&index.encode(Level::NEWEST)).unwrap()));
         let refusals = Refusals::decode(&self.state.refusals().encode()).unwrap();
         self.state = Shard::restore(
             queues,

@@ -186,9 +186,8 @@ fn a_get_that_is_repeated_over_a_new_link_waits_for_its_message() {
     assert_eq!(rig.get().map(|got| got.number), Some(1));
 }
 
-#[test]
-fn leave_is_asked_for_again_only_when_the_record_is_there() {
-    let mut rig = slow(Rules::default(), [1]);
+/// Adds a consumer that needs leave. Returns the call that gives it leave for one message.
+fn consume_by_leave(rig: &mut Rig) -> ConsumerCall {
     let subscription = Subscription {
         by_leave: true,
         ..prefetch(0)
@@ -198,14 +197,20 @@ fn leave_is_asked_for_again_only_when_the_record_is_there() {
         subscription,
         tag: Vec::new(),
     });
-    let grant = ConsumerCall {
+    ConsumerCall {
         consumer: ConsumerId {
             session: SESSION,
             number: 1,
         },
         queue: QUEUE,
         call: Call::Grant(1),
-    };
+    }
+}
+
+#[test]
+fn leave_is_asked_for_again_only_when_the_record_is_there() {
+    let mut rig = slow(Rules::default(), [1]);
+    let grant = consume_by_leave(&mut rig);
     rig.others.clear();
     rig.act(|leader, turn| leader.call(&grant, turn));
     assert_eq!(rig.others.len(), 1, "given back: {:?}", rig.others);
@@ -233,4 +238,21 @@ fn a_message_that_comes_back_with_an_estimate_is_the_only_one_to_be_read() {
     rig.reads = 0;
     rig.settle(&long, Settlement::Requeue);
     assert_eq!((rig.numbers().1.ready_bytes, rig.reads), (1009, 1));
+}
+
+#[test]
+fn a_time_to_live_of_zero_lasts_until_a_channel_has_given_leave() {
+    let rules = Rules {
+        message_ttl_ms: Some(0),
+        ..Rules::default()
+    };
+    for mut rig in Rig::both(&rules) {
+        let grant = consume_by_leave(&mut rig);
+        rig.publish([plain(1), plain(2)]);
+        rig.pass(10);
+        rig.act(|leader, turn| leader.call(&grant, turn));
+        assert_eq!(rig.delivered(), [(1, 1)]);
+        rig.pass(50);
+        assert_eq!(rig.ready(), [0; 0], "the channel is full");
+    }
 }
