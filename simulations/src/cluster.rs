@@ -14,10 +14,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use turmoil::net::TcpListener;
-use warren_model::command::{ApplyTo, Policy};
+use warren_model::command::{DeclareQueue, Place};
 use warren_model::{Command, Level, NodeId, ShardId};
 use warren_node::{Config, Node, Remedy, Settings, Standing};
-use warren_protocol::{OwnedTable, OwnedValue};
+use warren_protocol::OwnedTable;
 use warren_storage::Storage;
 use warren_storage::memory::{Completion, Disk, Job, Rot};
 use warren_transport::PeerAddress;
@@ -349,7 +349,8 @@ impl Cluster {
                     Some(Order::Stop) => return End::Stopped,
                     Some(Order::Jump(by)) => tokio::time::advance(by).await,
                     Some(Order::Replicate(replicas)) => {
-                        drop(tokio::spawn(replicate(looked_at.clone(), replicas)));
+                        let shards = cluster.inner.options.shards;
+                        drop(tokio::spawn(replicate(looked_at.clone(), replicas, shards)));
                     }
                     Some(Order::Operate(errand)) => {
                         drop(tokio::spawn(errand.run(looked_at.clone())));
@@ -489,23 +490,31 @@ async fn move_shard(node: Arc<Node>, shard: ShardId, to: NodeId) {
         .await;
 }
 
-/// Asks for so many replicas of each queue, as an operator would. Shards that have queues follow.
-async fn replicate(node: Arc<Node>, replicas: u32) {
-    let size = ("target-group-size", OwnedValue::I64(replicas.into()));
-    let policy = Policy {
-        vhost: "/".into(),
-        operator: false,
-        name: "replicas".into(),
-        pattern: ".*".into(),
-        apply_to: ApplyTo::Queues,
-        priority: 0,
-        definition: [size].into_iter().collect::<OwnedTable>().to_bytes(),
-    };
-    // Without it, the run goes on with as many as usual.
-    let _ = node
-        .metadata()
-        .propose(Command::PutPolicy(policy), Duration::from_secs(5))
-        .await;
+/// Gives each shard so many replicas, by a queue of its own that asks for them. A policy would pass
+/// over the classic queues that clients declare.
+async fn replicate(node: Arc<Node>, replicas: u32, shards: u16) {
+    let mut arguments = OwnedTable::new();
+    arguments
+        .put("x-queue-type", "quorum")
+        .put("x-quorum-initial-group-size", i64::from(replicas));
+    for shard in 0..shards {
+        let declare = DeclareQueue {
+            vhost: "/".into(),
+            name: format!("replicas.{shard}"),
+            durable: true,
+            exclusive: false,
+            auto_delete: false,
+            server_named: false,
+            arguments: arguments.to_bytes(),
+            session: node.own_session(),
+            place: Place::Shard(ShardId(shard)),
+        };
+        // Without it, the shard goes on with as many as usual.
+        let _ = node
+            .metadata()
+            .propose(Command::DeclareQueue(declare), Duration::from_secs(5))
+            .await;
+    }
 }
 
 /// Has the cluster forget a node, as an operator would that does not give up.

@@ -4,7 +4,9 @@ use crate::processes::{self, Source};
 use anyhow::bail;
 use std::process::Command;
 use std::time::Duration;
-use warren_simulations::options::{BRIEF, INSPECTIONS, LEADERS, METADATA, QUEUES, RULES, UPGRADES};
+use warren_simulations::options::{
+    BRIEF, INSPECTIONS, LEADERS, METADATA, QUEUES, RULES, UPGRADES, VOTERS,
+};
 
 /// So many short seeds there are to draw from: as many as of each other sort.
 const BRIEF_DRAWN: u64 = 1_000_000;
@@ -60,11 +62,11 @@ impl Iterator for Numbers {
 }
 
 /// A commit's seeds, without end: in turn one that draws from everything, one about queues, one about metadata, one about leaders, one about
-/// upgrades, one about queues in use, a short one, and one about rules.
+/// upgrades, one about queues in use, a short one, one about rules, and one about five voters.
 pub(crate) fn seeds(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
     Numbers::of(id)
         .enumerate()
-        .map(|(place, number)| match place % 8 {
+        .map(|(place, number)| match place % 9 {
             0 => number % QUEUES,
             1 => QUEUES + number % (METADATA - QUEUES),
             2 => METADATA + number % (LEADERS - METADATA),
@@ -72,7 +74,8 @@ pub(crate) fn seeds(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
             4 => UPGRADES + number % (INSPECTIONS - UPGRADES),
             5 => INSPECTIONS + number % (BRIEF - INSPECTIONS),
             6 => BRIEF + number % BRIEF_DRAWN,
-            _ => RULES + number % BRIEF_DRAWN,
+            7 => RULES + number % BRIEF_DRAWN,
+            _ => VOTERS + number % BRIEF_DRAWN,
         })
 }
 
@@ -102,11 +105,11 @@ mod tests {
 
     #[test]
     fn a_commit_has_the_same_seeds_each_time_of_all_kinds_and_another_has_others() {
-        let of = |id: &str| seeds(id).take(16).collect::<Vec<_>>();
+        let of = |id: &str| seeds(id).take(18).collect::<Vec<_>>();
         let one = of("f639f76");
         assert_eq!(one, of("f639f76"));
         assert_ne!(one, of("f639f77"));
-        for place in [0, 8] {
+        for place in [0, 9] {
             assert!(one[place] < QUEUES);
             assert!((QUEUES..METADATA).contains(&one[place + 1]));
             assert!((METADATA..LEADERS).contains(&one[place + 2]));
@@ -114,8 +117,9 @@ mod tests {
             assert!((UPGRADES..INSPECTIONS).contains(&one[place + 4]));
             assert!((INSPECTIONS..BRIEF).contains(&one[place + 5]));
             assert!((BRIEF..BRIEF + BRIEF_DRAWN).contains(&one[place + 6]));
-            assert!(one[place + 7] >= RULES);
+            assert!((RULES..VOTERS).contains(&one[place + 7]));
+            assert!(one[place + 8] >= VOTERS);
         }
-        assert_ne!(one[0], one[8]);
+        assert_ne!(one[0], one[9]);
     }
 }

@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use warren_model::planted::{self, Bug};
-use warren_simulations::options::{BRIEF, INSPECTIONS, LEADERS, METADATA, QUEUES, RULES, UPGRADES};
+use warren_simulations::options::{
+    BRIEF, INSPECTIONS, LEADERS, METADATA, QUEUES, RULES, UPGRADES, VOTERS,
+};
 
 /// Names the bug of a process.
 const VARIABLE: &str = "WARREN_PLANTED_BUG";
@@ -173,6 +175,7 @@ fn usual_seeds() -> Vec<u64> {
         (INSPECTIONS, 1),
         (BRIEF, 4),
         (RULES, 4),
+        (VOTERS, 1),
     ];
     kinds
         .iter()

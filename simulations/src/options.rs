@@ -7,6 +7,7 @@ use crate::workloads::{Take, Workload};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 use warren_node::ShardLogs;
 
@@ -24,6 +25,12 @@ pub const INSPECTIONS: u64 = 5_000_000;
 pub const BRIEF: u64 = 6_000_000;
 /// Seeds from this one on are about the rules of queues, and short as well.
 pub const RULES: u64 = 7_000_000;
+/// Among those, seeds from this one on try `x-consumer-disconnected-timeout` as well.
+const LOST_NODES: u64 = 7_500_000;
+/// And these kill nodes for so long that they are marked down.
+const LONG_KILLS: Range<u64> = 7_600_000..7_700_000;
+/// Seeds from this one on are about shards with five voters, and short as well.
+pub const VOTERS: u64 = 8_000_000;
 /// The first seeds of each sort lack the latest kinds of faults, and so go on meaning what they meant.
 const LATEST: u64 = 100;
 
@@ -99,16 +106,20 @@ pub struct Options {
 }
 
 impl Options {
-    /// Whether `x-consumer-disconnected-timeout` is among the rules that are tried. Lower seeds go
-    /// on meaning what they meant.
-    pub(crate) fn loses_holders(&self) -> bool {
-        self.seed >= RULES + QUEUES / 2
+    /// How much more often than another rule `x-consumer-disconnected-timeout` is tried: most of its
+    /// tries see no kill. Lower seeds go on meaning what they meant.
+    pub(crate) fn lost_node_weight(&self) -> usize {
+        match self.seed {
+            seed if LONG_KILLS.contains(&seed) => 100,
+            LOST_NODES.. => 3,
+            ..LOST_NODES => 0,
+        }
     }
 
     /// How long a short run goes on once all is well again. Some rules of queues hold only in calm.
     pub(crate) fn well(&self) -> Option<Duration> {
         match self.seed {
-            RULES.. => Some(Duration::from_secs(9)),
+            RULES..VOTERS => Some(Duration::from_secs(9)),
             BRIEF.. => Some(Duration::from_secs(3)),
             ..BRIEF => None,
         }
@@ -132,6 +143,7 @@ impl Options {
     #[must_use]
     pub fn of(seed: u64, work: Option<Duration>) -> Self {
         let options = match seed {
+            VOTERS.. => Self::of_voters(seed, work),
             RULES.. => Self::of_rules(seed, work),
             BRIEF.. => Self::of_brief(seed, work),
             INSPECTIONS.. => Self::of_inspections(seed, work),
@@ -395,12 +407,39 @@ impl Options {
 
     /// A run whose clients try the rules of queues while leaders come and go.
     fn of_rules(seed: u64, work: Option<Duration>) -> Self {
-        Self {
+        let mut options = Self {
             // A queue and its dead-letter queue are mostly led apart.
             shards: 3,
             workloads: vec![Workload::Rules; 8],
             ..Self::of_inspections(seed, Some(work.unwrap_or(Duration::from_secs(15))))
+        };
+        if LONG_KILLS.contains(&seed) {
+            options.strike_apart(Kind::Kill);
         }
+        options
+    }
+
+    /// A run whose one shard has five voters that are split again and again, so that entries which
+    /// two of them have are overwritten on one, and committed all the same.
+    fn of_voters(seed: u64, work: Option<Duration>) -> Self {
+        let mut options = Self {
+            nodes: 5,
+            shards: 1,
+            replicas: Some(5),
+            workloads: vec![Workload::Publish, Workload::Consume, Workload::Consume],
+            think: Duration::from_millis(20),
+            drifts: drifts(&mut StdRng::seed_from_u64(seed), 5),
+            ..Self::of_queues(seed, Some(work.unwrap_or(Duration::from_secs(14))))
+        };
+        options.strike_apart(Kind::Split);
+        options
+    }
+
+    /// The run's faults are of one kind, one at a time, and long.
+    fn strike_apart(&mut self, kind: Kind) {
+        let mut rng = StdRng::seed_from_u64(self.seed);
+        self.kinds = vec![kind];
+        self.faults = crate::faults::plan_apart(&mut rng, &self.kinds, self.nodes, self.work);
     }
 
     /// A short run with one client of a sort at most, few shards, and faults close to each other.

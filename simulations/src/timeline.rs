@@ -158,6 +158,8 @@ impl Subscriber for Timeline {
         // Spans of the product are not shown, and cost without being of use. openraft has much to say, little of which helps.
         let most = if target.starts_with("openraft") {
             Level::WARN
+        } else if target == "warren::messages" && self.inner.detail == Detail::All {
+            Level::TRACE
         } else {
             most
         };

@@ -9,6 +9,7 @@ use crate::invariants::{Delivery, Messages, Stake};
 use crate::message::MessageId;
 use crate::options::node_name;
 use std::collections::BTreeMap;
+use std::fmt::Arguments;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_client::{Answer, request};
@@ -95,9 +96,15 @@ impl Client {
             .state()
             .messages
             .nothing_at_stake(self.publisher);
-        if got.is_none() {
-            self.oracle
-                .trace(&self.host, format_args!("finds '{queue}' empty"));
+        let trace = |what: Arguments<'_>| self.oracle.trace(&self.host, what);
+        match got
+            .as_ref()
+            .map(|got| (MessageId::read(&got.body), got.redelivered))
+        {
+            None => trace(format_args!("finds '{queue}' empty")),
+            Some((Some(id), false)) => trace(format_args!("gets {id}")),
+            Some((Some(id), true)) => trace(format_args!("gets {id}, redelivered")),
+            Some((None, _)) => {}
         }
         Ok(got)
     }

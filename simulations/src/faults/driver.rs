@@ -1,6 +1,6 @@
 //! The faults of a run, struck and undone when their time comes.
 
-use super::{Fault, Kind, SLOW_SYNC_MIN};
+use super::{Fault, Kind, SLOW_SYNC_MIN, split};
 use crate::cluster::{Cluster, Order};
 use crate::options::node_name;
 use crate::oracle::Oracle;
@@ -22,6 +22,8 @@ pub(crate) struct Driver {
     coming: Vec<Fault>,
     /// Under way.
     on: Vec<Fault>,
+    /// The split under way has had its change of places.
+    has_swapped: bool,
     /// From when the plan's times count.
     base: Duration,
     /// For what a power loss leaves on a disk.
@@ -33,6 +35,7 @@ impl Driver {
         Self {
             coming: faults.iter().rev().copied().collect(),
             on: Vec::new(),
+            has_swapped: false,
             base,
             rng,
         }
@@ -46,8 +49,10 @@ impl Driver {
     pub(crate) fn step(&mut self, sim: &mut turmoil::Sim<'_>, cluster: &Cluster, oracle: &Oracle) {
         let now = sim.elapsed().saturating_sub(self.base);
         while let Some(fault) = self.coming.pop_if(|fault| fault.at <= now) {
+            let fault = split::aimed(fault, cluster.hosts(), oracle);
             self.strike(fault, sim, cluster, oracle);
         }
+        self.swap_sides(sim, cluster, oracle);
         while let Some(place) = self
             .on
             .iter()
@@ -59,6 +64,20 @@ impl Driver {
         }
         for node in cluster.take_healing() {
             self.start(node, sim, cluster);
+        }
+    }
+
+    /// Once in each split, the node that its greater side elects goes over to the former leader.
+    fn swap_sides(&mut self, sim: &mut turmoil::Sim<'_>, cluster: &Cluster, oracle: &Oracle) {
+        let Some(fault) = self.on.iter_mut().find(|fault| fault.kind == Kind::Split) else {
+            return self.has_swapped = false;
+        };
+        if !self.has_swapped
+            && let Some(rival) = split::rival(fault, oracle)
+        {
+            (fault.other, self.has_swapped) = (rival, true);
+            oracle.disturbed(format_args!("turns into a {fault}"));
+            self.set_links(sim, cluster, oracle);
         }
     }
 
@@ -128,9 +147,13 @@ impl Driver {
             Kind::SlowDisk | Kind::FullDisk => self.set_disk(node, cluster),
             Kind::SlowDisks => self.set_disks(cluster),
             Kind::Garble => self.set_packets(node, cluster),
-            Kind::Partition | Kind::Cut | Kind::OneWay | Kind::Hold | Kind::Pause | Kind::Loss => {
-                self.set_links(sim, cluster, oracle)
-            }
+            Kind::Partition
+            | Kind::Cut
+            | Kind::OneWay
+            | Kind::Hold
+            | Kind::Pause
+            | Kind::Loss
+            | Kind::Split => self.set_links(sim, cluster, oracle),
         }
     }
 
@@ -185,9 +208,13 @@ impl Driver {
                 self.start(node, sim, cluster);
             }
             Kind::Join | Kind::Move | Kind::Jump => {}
-            Kind::Partition | Kind::Cut | Kind::OneWay | Kind::Hold | Kind::Pause | Kind::Loss => {
-                self.set_links(sim, cluster, oracle)
-            }
+            Kind::Partition
+            | Kind::Cut
+            | Kind::OneWay
+            | Kind::Hold
+            | Kind::Pause
+            | Kind::Loss
+            | Kind::Split => self.set_links(sim, cluster, oracle),
         }
     }
 
@@ -277,6 +304,10 @@ impl Driver {
             match fault.kind {
                 Kind::Partition => cut |= of(fault),
                 Kind::Cut => cut |= between(fault),
+                Kind::Split => {
+                    let apart = |node| node == fault.node || node == fault.other;
+                    cut |= apart(a) != apart(b);
+                }
                 Kind::OneWay if of(fault) => silent.push(fault.node),
                 Kind::Hold | Kind::Pause => stalled |= of(fault),
                 Kind::Loss => lossy |= between(fault),

@@ -7,6 +7,7 @@
 
 mod driver;
 mod plans;
+mod split;
 
 pub(crate) use driver::Driver;
 pub(crate) use plans::{plan, plan_apart, plan_close, plan_one, plan_upgrades};
@@ -77,11 +78,15 @@ pub enum Kind {
     /// A node loses power and is started on its disk as that was when the fault began: somebody has
     /// put a backup back. Only if no other fault is on then.
     OlderDisk,
+    /// The first shard's leader and one other node are parted from the rest. As soon as the rest have
+    /// elected one of them, that one changes places with the other: it overwrites what the former
+    /// leader has proposed last, and the other may be elected and send it back.
+    Split,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::PowerLoss,
         Self::Kill,
         Self::PowerLossOfAll,
@@ -105,6 +110,7 @@ impl Kind {
         Self::Upgrade,
         Self::SlowDisks,
         Self::OlderDisk,
+        Self::Split,
     ];
 
     /// Its name, for people.
@@ -134,6 +140,7 @@ impl Kind {
             Self::Upgrade => "upgrade",
             Self::SlowDisks => "slow-disks",
             Self::OlderDisk => "older-disk",
+            Self::Split => "split",
         }
     }
 
@@ -162,6 +169,7 @@ impl Kind {
             | Self::Move => nodes > 1,
             // Two must be left that agree.
             Self::Leave | Self::Rot | Self::OlderDisk => nodes > 2,
+            Self::Split => nodes > 4,
         }
     }
 
@@ -190,7 +198,8 @@ impl Kind {
             | Self::Rot
             | Self::Jump
             | Self::SlowDisks
-            | Self::OlderDisk => false,
+            | Self::OlderDisk
+            | Self::Split => false,
         }
     }
 
@@ -204,6 +213,7 @@ impl Kind {
                 | Self::Upgrade
                 | Self::SlowDisks
                 | Self::OlderDisk
+                | Self::Split
         )
     }
 
@@ -234,7 +244,7 @@ impl Fault {
     /// Whether a node, or one of its links, is struck by it.
     fn touches(&self, node: usize) -> bool {
         match self.kind {
-            Kind::PowerLossOfAll => true,
+            Kind::PowerLossOfAll | Kind::Split => true,
             Kind::Cut | Kind::Loss => node == self.node || node == self.other,
             Kind::PowerLoss
             | Kind::Kill
@@ -282,6 +292,7 @@ impl fmt::Display for Fault {
         match self.kind {
             Kind::PowerLossOfAll | Kind::Join => Ok(()),
             Kind::Cut | Kind::Loss => write!(f, " between {node} and {}", node_name(self.other)),
+            Kind::Split => write!(f, " of {node} and {}", node_name(self.other)),
             Kind::Move => write!(f, " of a shard to {}", node_name(self.other)),
             Kind::PowerLoss
             | Kind::Kill

@@ -110,7 +110,7 @@ pub(crate) struct Worker {
     takes: Vec<Take>,
     slow_ms: Vec<u64>,
     one_queue: bool,
-    loses_holders: bool,
+    lost_node_weight: usize,
     /// Choices added later draw from here, so that seeds go on meaning what they meant.
     later: StdRng,
 }
@@ -135,7 +135,7 @@ impl Worker {
             takes: options.takes.clone(),
             slow_ms: options.slow_ms.clone(),
             one_queue: options.one_queue,
-            loses_holders: options.loses_holders(),
+            lost_node_weight: options.lost_node_weight(),
             later: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(24)),
         }
     }

@@ -183,10 +183,6 @@ impl<'a> Journey<'a> {
         let ends = self.queues.iter().enumerate();
         for (place, (queue, _)) in ends.skip(self.case.all_die().into()) {
             while let Some(got) = client.get(queue, false).await? {
-                // A get that is asked again over a new link may give a second message back.
-                if got.redelivered && trial.oracle.was_faulted_since(client.node(), began) {
-                    self.seen.connection_lost();
-                }
                 if self.case == Case::RolledBackAcks && worker.chance(0.3) {
                     roll_back_ack(client, got.tag).await?;
                     continue;

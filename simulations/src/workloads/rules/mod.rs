@@ -50,10 +50,10 @@ pub(super) async fn run(worker: &mut Worker) {
     let mut rules = Case::ALL.map(Journey).to_vec();
     rules.extend([SingleActive, ConsumerPriority, ConsumerTimeout]);
     rules.extend([DelayedRetry, Unused, DirectReply]);
-    if worker.loses_holders {
-        // Most of its tries see no kill.
-        rules.extend([DisconnectedTimeout; 3]);
-    }
+    rules.extend(std::iter::repeat_n(
+        DisconnectedTimeout,
+        worker.lost_node_weight,
+    ));
     let mut round = 0;
     while !worker.oracle.is_stopping() {
         round += 1;
