@@ -22,7 +22,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use warren_model::command::{DeclareQueue, Place};
 use warren_model::{Command, Definition, Outcome, QueueId, SessionId, ShardId};
-use warren_node::{Node, Ownership, QueueCounts, Unplaced};
+use warren_node::{Node, Ownership, QueueCounts};
 use warren_routing::{NodeRecord, QueueView, Table};
 
 /// The fields of [`policies::InRow`].
@@ -392,18 +392,13 @@ impl NewQueue {
 /// Declares a queue. Says whether it is new.
 async fn declare(node: &Arc<Node>, access: &Access, queue: &NewQueue) -> Result<bool, Error> {
     let NewQueue { vhost, name, .. } = queue;
-    let unplaced = Unplaced {
-        vhost,
-        name,
-        durable: queue.durable,
-        arguments: &queue.arguments,
-    };
+    let mut declare = queue.at(Place::Shard(ShardId(0)), node.own_session());
     let until = Instant::now() + CHANGE_DEADLINE;
     while Instant::now() < until {
-        let place = node.place_of_new(&node.metadata().table().read(), unplaced);
+        let place = node.place_of_new(&node.metadata().table().read(), &declare);
         let Some(place) = place else { break };
-        let declare = queue.at(place, node.own_session());
-        match change_for(node, access, Command::DeclareQueue(declare)).await? {
+        declare.place = place;
+        match change_for(node, access, Command::DeclareQueue(declare.clone())).await? {
             Outcome::Queue { created, .. } => return Ok(created),
             Outcome::Done | Outcome::Refused(_) => return Ok(false),
             // The node that was chosen has gone down meanwhile, which the table shows by now.

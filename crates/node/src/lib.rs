@@ -35,7 +35,6 @@ pub use node::counters::intake::Intake;
 pub use node::counters::latency::Latency;
 pub use node::counters::meter::{MessageStats, Rated, add_stats};
 pub use node::counters::queue_rows::QueueStats;
-pub use node::directory::new_queues::Unplaced;
 pub use node::directory::owners::leader_among;
 pub use node::directory::ownership::Ownership;
 pub use node::inquiry::{Detail, Observed};

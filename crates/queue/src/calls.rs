@@ -256,6 +256,21 @@ impl Ask {
         }
     }
 
+    /// Whether it must not take effect after its requester has had an answer and gone on. A
+    /// deletion without conditions has left nothing to delete by then.
+    pub fn is_harmful_if_late(&self) -> bool {
+        matches!(
+            self,
+            Ask::Get { .. }
+                | Ask::Purge
+                | Ask::Delete {
+                    if_unused: true,
+                    ..
+                }
+                | Ask::Delete { if_empty: true, .. }
+        )
+    }
+
     /// Whether the requester is told so when nobody answers in time. A session that comes back or
     /// ends something waits for as long as the queue is there.
     pub fn must_be_answered(&self) -> bool {

@@ -4,6 +4,7 @@
 use crate::arguments::as_text;
 use crate::queue_arguments::type_name;
 use crate::table::Table;
+use warren_model::command::DeclareQueue;
 use warren_protocol::Table as FieldTable;
 
 /// A queue's wish for the node that leads it.
@@ -16,10 +17,14 @@ pub enum Locator {
 }
 
 impl Table {
-    /// The locator of a new queue with these arguments (raw field table entries). As in RabbitMQ, a
-    /// policy goes before an argument, and the newer name before the older one.
-    pub fn locator(&self, vhost: &str, name: &str, arguments: &[u8]) -> Option<Locator> {
-        let policies = self.policy_of_queue(vhost, name, type_name(arguments));
+    /// The locator of a queue that is to be declared so. As in RabbitMQ, a policy goes before an
+    /// argument, and the newer name before the older one.
+    pub fn locator(&self, declare: &DeclareQueue) -> Option<Locator> {
+        let (vhost, arguments) = (&declare.vhost, &declare.arguments[..]);
+        let flags = [declare.durable, declare.exclusive, declare.auto_delete];
+        let kind = self.default_type(vhost, flags, arguments);
+        let kind = kind.unwrap_or_else(|| type_name(arguments));
+        let policies = self.policy_of_queue(vhost, &declare.name, kind);
         let [policies, arguments] =
             [&policies.definition, arguments].map(|raw| FieldTable::parse(raw).unwrap_or_default());
         let given = (policies.get("queue-leader-locator"))

@@ -92,7 +92,12 @@ impl Table {
     }
 
     /// The type that a virtual host gives to a queue that is declared so. `flags`: durable, exclusive, auto-delete.
-    fn default_type(&self, vhost: &str, flags: [bool; 3], arguments: &[u8]) -> Option<&str> {
+    pub(crate) fn default_type(
+        &self,
+        vhost: &str,
+        flags: [bool; 3],
+        arguments: &[u8],
+    ) -> Option<&str> {
         let details = self.vhost_details(vhost)?;
         let kind = details.default_queue_type.as_deref()?;
         let [durable, exclusive, auto_delete] = flags;

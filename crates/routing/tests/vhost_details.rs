@@ -4,9 +4,9 @@
 
 mod world;
 
-use warren_model::command::{DeclareQueue, VhostDetails};
+use warren_model::command::{ApplyTo, DeclareQueue, Policy, VhostDetails};
 use warren_model::{Command, Outcome};
-use warren_routing::{Check, Table};
+use warren_routing::{Check, Locator, Table};
 use world::{World, args, queue, text};
 
 fn set(details: VhostDetails) -> Command {
@@ -164,4 +164,22 @@ fn what_is_said_is_kept_and_gone_with_the_virtual_host() {
         world.table.vhost_details("/"),
         Some(&VhostDetails::default())
     );
+}
+
+#[test]
+fn a_locator_comes_from_the_policy_of_the_default_type() {
+    let mut w = World::new();
+    w.done(Command::PutPolicy(Policy {
+        vhost: "/".into(),
+        operator: false,
+        name: "p".into(),
+        pattern: ".*".into(),
+        apply_to: ApplyTo::QuorumQueues,
+        priority: 0,
+        definition: args([("queue-leader-locator", text("client-local"))]),
+    }));
+    assert_eq!(w.table.locator(&queue("q")), None);
+    w.done(default_type(Some("quorum")));
+    let locator = w.table.locator(&queue("q"));
+    assert_eq!(locator, Some(Locator::ClientLocal));
 }

@@ -202,14 +202,9 @@ pub trait Host {
     fn check_bind(&self, command: &Binding) -> Check;
     /// queue.unbind or exchange.unbind beforehand.
     fn check_unbind(&self, command: &Binding) -> Check;
-    /// A place for the contents of a queue that is about to be declared.
-    fn choose_place(
-        &mut self,
-        name: &str,
-        durable: bool,
-        exclusive: bool,
-        arguments: &[u8],
-    ) -> warren_model::command::Place;
+    /// A place for the contents of a queue that is about to be declared, in place of the one that
+    /// it names.
+    fn choose_place(&mut self, queue: &DeclareQueue) -> warren_model::command::Place;
 
     /// Whether the user may publish messages whose `user_id` is another one.
     fn may_impersonate(&self) -> bool;

@@ -170,12 +170,7 @@ impl Channel {
                     (&waiting, matches!(request, Request::Propose(_)))
                 {
                     // The node that was to hold the queue went down meanwhile: choose anew.
-                    let place = host.choose_place(
-                        &command.name,
-                        command.durable,
-                        command.exclusive,
-                        &command.arguments,
-                    );
+                    let place = host.choose_place(command);
                     let command = DeclareQueue {
                         place,
                         ..(**command).clone()

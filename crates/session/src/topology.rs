@@ -6,7 +6,7 @@ use crate::reply_to::{REPLY_TO, is_address};
 use crate::requests::{Class, Waiting};
 use crate::{Check, Fault, Flow, Host, Request};
 use std::borrow::Cow;
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, Place};
 use warren_model::{Command, Refusal};
 use warren_protocol as wire;
 use warren_protocol::{Method, ShortStr};
@@ -321,9 +321,9 @@ impl Channel {
         }
         // An exclusive queue is not durable whatever was asked for, so that its owner may declare it again either way, as in RabbitMQ.
         let durable = m.durable && !m.exclusive;
-        let command = DeclareQueue {
+        let mut command = DeclareQueue {
             vhost: core.vhost.clone(),
-            place: host.choose_place(&name, durable, m.exclusive, m.arguments.as_bytes()),
+            place: Place::Node(core.session.node, core.session.incarnation),
             name,
             durable,
             exclusive: m.exclusive,
@@ -332,6 +332,7 @@ impl Channel {
             arguments: m.arguments.as_bytes().to_vec(),
             session: core.session,
         };
+        command.place = host.choose_place(&command);
         let first = self.pending.is_empty();
         match host.check_queue(&command) {
             Check::Refused(refusal)

@@ -2,7 +2,7 @@
 //!
 //! Each life has a queue of its own, with a consumer that keeps most of what it gets. Another connection, to another node, publishes and asks; what must hold for the
 //! answers is said in [`crate::invariants::Inspected`]. A life ends with its consumer's connection, with a fault of the consumer's node, and when it is not known whether a
-//! purge was made; its queue is not used again.
+//! purge or deletion was made; its queue is not used again.
 
 use super::Worker;
 use crate::client::{Client, Event, Failure};
@@ -77,7 +77,7 @@ struct Life {
     prefetch: u16,
     /// The deliveries that the consumer holds, by tag.
     held: BTreeMap<u64, MessageId>,
-    /// A purge may be made yet, whenever that is.
+    /// A purge or a deletion may be made yet, whenever that is.
     is_unsure: bool,
 }
 
@@ -177,7 +177,15 @@ impl Life {
         let (queue, before) = (self.queue.clone(), self.known.before());
         let answer = self.while_listening(put(client, &queue, asked)).await?;
         let Ok(answer) = answer else {
-            self.is_unsure = asked == Inspection::Purge;
+            // The consumer keeps the queue from a late deletion only if that is `if_unused`.
+            let may_delete = matches!(
+                asked,
+                Inspection::Delete {
+                    if_unused: false,
+                    ..
+                }
+            );
+            self.is_unsure = may_delete || asked == Inspection::Purge;
             return Ok(false);
         };
         let is_refused = matches!(answer, Answer::Refused(..));

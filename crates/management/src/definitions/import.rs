@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_model::command::IMPORTED_QUEUES_MAX;
 use warren_model::{Command, Definition, Outcome};
+use warren_node::Node;
 use warren_node::audit::Who;
-use warren_node::{Node, Unplaced};
 
 /// How long the cluster may take to commit and apply an import.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -164,13 +164,7 @@ fn place_queues(node: &Node, definitions: &mut [Definition]) -> Result<(), Error
         let Definition::Queue(queue) = definition else {
             continue;
         };
-        let unplaced = Unplaced {
-            vhost: &queue.vhost,
-            name: &queue.name,
-            durable: queue.durable,
-            arguments: &queue.arguments,
-        };
-        let place = node.place_of_new(&table, unplaced);
+        let place = node.place_of_new(&table, queue);
         queue.place = place.ok_or_else(|| {
             Error::unavailable(format!(
                 "nothing is imported, since no node is up that could take queue '{}' in vhost '{}'",

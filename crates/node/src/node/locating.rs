@@ -1,12 +1,11 @@
 //! The address that a message for a queue or a shard goes to now.
 
 use super::Node;
-use crate::node::directory::new_queues::Unplaced;
 use crate::node::directory::owners::{Address, Owners, lane_of, lane_of_shard};
 use crate::node::directory::ownership::Ownership;
 use std::sync::Arc;
 use warren_consensus::ShardStatus;
-use warren_model::command::Place;
+use warren_model::command::{DeclareQueue, Place};
 use warren_model::{NodeId, QueueRef, ShardId};
 use warren_routing::Table;
 
@@ -53,7 +52,7 @@ impl Node {
 
     /// Where a queue that is not exclusive lives if it is declared here and now; none while no node
     /// is up that could take it.
-    pub fn place_of_new(&self, table: &Table, queue: Unplaced<'_>) -> Option<Place> {
+    pub fn place_of_new(&self, table: &Table, queue: &DeclareQueue) -> Option<Place> {
         self.owners(table).place_of_new(table, self.id(), queue)
     }
 

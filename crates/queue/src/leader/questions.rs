@@ -50,6 +50,9 @@ impl Leader {
                 .outbox
                 .answer(session, question.id, Answer::NotHere);
         }
+        if (self.queues.get(&id)).is_some_and(|served| served.has_answered(&question)) {
+            return;
+        }
         if question.ask.consumer().is_some() {
             self.sessions.entry(session).or_default().insert(id);
         }
@@ -90,14 +93,10 @@ impl Leader {
     /// A stalled link may bring a question late that was meant for an earlier term of this node, and
     /// that another leader has answered meanwhile: a purge would take what was published since.
     /// None can come behind its node's report to this term, and a session that still waits for its
-    /// answer asks again.
+    /// answer asks again. This guards for as long as the report is waited for.
     fn may_be_stale(&self, question: &Question) -> bool {
         let is_early = |term: &Term| term.gathering.awaits(question.session.node);
-        let takes = matches!(
-            question.ask,
-            Ask::Get { .. } | Ask::Purge | Ask::Delete { .. }
-        );
-        takes && self.term.as_ref().is_some_and(is_early)
+        question.ask.is_harmful_if_late() && self.term.as_ref().is_some_and(is_early)
     }
 
     /// Asks a queue again what has had to wait.
@@ -141,6 +140,25 @@ impl Leader {
 }
 
 impl Served {
+    /// Around a change of leader a session may ask a get twice. The first answer is on its way, and
+    /// a second message would go back, to be overtaken by the next get.
+    fn has_answered(&self, question: &Question) -> bool {
+        let (
+            session,
+            Ask::Get {
+                consumer: number, ..
+            },
+        ) = (question.session, &question.ask)
+        else {
+            return false;
+        };
+        let last = self.last_gets.get(&ConsumerId {
+            session,
+            number: *number,
+        });
+        last.is_some_and(|last| *last >= question.id)
+    }
+
     fn may_answer(
         &mut self,
         question: &Question,
@@ -214,13 +232,10 @@ impl Served {
             }
             Ask::Cancel { consumer } if self.queue.cancel(id(consumer)) => Answered::WhenUnused,
             Ask::Cancel { .. } | Ask::Fence => Answered::Now(Answer::Done),
-            // Around a change of leader a session may ask twice. The first answer is on its way,
-            // and a second message would go back, to be overtaken by the next get.
-            Ask::Get { consumer, no_ack } => match self.last_gets.insert(id(consumer), question.id)
-            {
-                Some(last) if last == question.id => Answered::Already,
-                Some(_) | None => Answered::Now(self.get(id(consumer), *no_ack, around)),
-            },
+            Ask::Get { consumer, no_ack } => {
+                self.last_gets.insert(id(consumer), question.id);
+                Answered::Now(self.get(id(consumer), *no_ack, around))
+            }
             Ask::Purge => Answered::WhenApplied(Answer::Counted(self.queue.purge())),
             Ask::Delete { .. } => {
                 self.deletions += 1;

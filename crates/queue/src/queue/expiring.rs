@@ -206,11 +206,14 @@ impl Queue {
                 return NEVER;
             }
             self.expiry.deadlines.pop();
-            if let Ok(seen) = seen
-                && self.deadline_ms(&seen) <= now_ms
-            {
-                self.take_ready(&seen);
-                self.die(position, Reason::Expired, true);
+            match seen {
+                Ok(seen) if self.deadline_ms(&seen) <= now_ms => {
+                    self.take_ready(&seen);
+                    self.die(position, Reason::Expired, true);
+                }
+                // Its deadline has moved, as by a consumer that needs leave.
+                Ok(seen) => self.watch_deadline(&seen),
+                Err(Miss::Lost | Miss::Awaited) => {}
             }
         }
         if self.expiry.deadlines.len() as u64 > 2 * self.ready.len() + STALE_MIN {

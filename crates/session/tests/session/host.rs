@@ -277,9 +277,9 @@ impl Host for FakeHost {
         }
     }
 
-    fn choose_place(&mut self, name: &str, _: bool, _: bool, _: &[u8]) -> Place {
+    fn choose_place(&mut self, queue: &DeclareQueue) -> Place {
         self.uniques += 1;
-        Place::Shard(ShardId((name.len() + self.uniques as usize) as u16))
+        Place::Shard(ShardId((queue.name.len() + self.uniques as usize) as u16))
     }
 
     fn may_impersonate(&self) -> bool {

@@ -4,35 +4,22 @@
 //! [`Locator`] chooses a node first. A queue keeps its place, also when its shard's leader changes.
 
 use crate::node::directory::owners::Owners;
-use warren_model::command::Place;
+use warren_model::command::{DeclareQueue, Place};
 use warren_model::{NodeId, ShardId};
 use warren_placement::{choose, shard_of};
 use warren_routing::{Locator, Table};
 
-/// A queue that needs a place.
-#[derive(Clone, Copy, Debug)]
-pub struct Unplaced<'a> {
-    /// Virtual host.
-    pub vhost: &'a str,
-    /// Name.
-    pub name: &'a str,
-    /// Survives a restart of the whole cluster.
-    pub durable: bool,
-    /// Raw field table entries.
-    pub arguments: &'a [u8],
-}
-
 impl Owners {
-    /// The place of a queue that is declared at the node `here`. None while no node is up that
+    /// The place of a queue that is declared at the node `here`, whatever place it has now. None while no node is up that
     /// could take it.
     pub(crate) fn place_of_new(
         &self,
         table: &Table,
         here: NodeId,
-        queue: Unplaced<'_>,
+        queue: &DeclareQueue,
     ) -> Option<Place> {
-        let (vhost, name) = (queue.vhost, queue.name);
-        let locator = table.locator(vhost, name, queue.arguments);
+        let (vhost, name) = (&queue.vhost, &queue.name);
+        let locator = table.locator(queue);
         if queue.durable {
             let located = locator.and_then(|wish| located_shard(wish, here, &self.by_shard, queue));
             let by_name = || (self.shards() > 0).then(|| shard_of(vhost, name, self.shards()));
@@ -53,7 +40,7 @@ fn located_shard(
     wish: Locator,
     here: NodeId,
     leaders: &[Option<NodeId>],
-    queue: Unplaced<'_>,
+    queue: &DeclareQueue,
 ) -> Option<ShardId> {
     let mut nodes: Vec<NodeId> = leaders.iter().flatten().copied().collect();
     nodes.sort_unstable();
@@ -61,31 +48,42 @@ fn located_shard(
     let node = located_node(wish, here, &nodes, queue)?;
     let its = (0..).zip(leaders).filter(|(_, of)| **of == Some(node));
     let its: Vec<ShardId> = its.map(|(shard, _)| ShardId(shard)).collect();
-    choose("shard", queue.vhost, queue.name, &its)
+    choose("shard", &queue.vhost, &queue.name, &its)
 }
 
 /// One of the nodes that could take a queue. If `here` is none of them, any is as good as another.
-fn located_node(wish: Locator, here: NodeId, of: &[NodeId], queue: Unplaced<'_>) -> Option<NodeId> {
+fn located_node(
+    wish: Locator,
+    here: NodeId,
+    of: &[NodeId],
+    queue: &DeclareQueue,
+) -> Option<NodeId> {
     if wish == Locator::ClientLocal && of.contains(&here) {
         return Some(here);
     }
-    choose("node", queue.vhost, queue.name, of)
+    choose("node", &queue.vhost, &queue.name, of)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use warren_model::SessionId;
 
     /// Hundreds of queues in each of four shards, of which node 1 leads three and node 2 the last.
     fn spread(wish: Locator, here: u64) -> [usize; 4] {
         let leaders = [1, 1, 1, 2].map(|node| Some(NodeId(node)));
         let mut counts = [0; 4];
         for number in 0..6000 {
-            let queue = Unplaced {
-                vhost: "/",
-                name: &format!("q{number}"),
+            let queue = &DeclareQueue {
+                vhost: "/".into(),
+                name: format!("q{number}"),
                 durable: true,
-                arguments: &[],
+                exclusive: false,
+                auto_delete: false,
+                server_named: false,
+                arguments: Vec::new(),
+                session: SessionId::default(),
+                place: Place::Shard(ShardId(0)),
             };
             let shard = located_shard(wish, NodeId(here), &leaders, queue).unwrap();
             counts[usize::from(shard.0)] += 1;

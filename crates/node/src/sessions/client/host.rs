@@ -10,7 +10,6 @@ use crate::access::permissions::{Access, may_impersonate};
 use crate::node::COMMAND_DEADLINE;
 use crate::node::UnderWay;
 use crate::node::counters::churn::Churned;
-use crate::node::directory::new_queues::Unplaced;
 use crate::sessions::connection::Inbox;
 use crate::sessions::publisher::Target;
 use crate::sessions::replies::{self, Recipient, ReplyAddress};
@@ -224,31 +223,18 @@ impl Host for Client {
         )
     }
 
-    fn choose_place(
-        &mut self,
-        name: &str,
-        durable: bool,
-        exclusive: bool,
-        arguments: &[u8],
-    ) -> Place {
+    fn choose_place(&mut self, queue: &DeclareQueue) -> Place {
         let own = Place::Node(self.node.id(), self.id.incarnation);
-        if exclusive {
+        if queue.exclusive {
             return own;
         }
-        let queue = Unplaced {
-            vhost: &self.vhost,
-            name,
-            durable,
-            arguments,
-        };
         let table = self.node.metadata().table().read();
-        let placed = self.node.place_of_new(&table, queue);
-        // The table refuses a shard before the cluster is founded.
-        placed.unwrap_or(if durable {
-            Place::Shard(ShardId(0))
-        } else {
-            own
-        })
+        match self.node.place_of_new(&table, queue) {
+            Some(place) => place,
+            // The table refuses a shard before the cluster is founded.
+            None if queue.durable => Place::Shard(ShardId(0)),
+            None => own,
+        }
     }
 
     fn may_impersonate(&self) -> bool {

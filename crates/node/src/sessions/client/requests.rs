@@ -33,7 +33,7 @@ impl Client {
             self.finish_commits();
         }
         self.flush();
-        if channel == 0 && !self.behind.is_empty() {
+        if channel == 0 && self.has_unfinished_requests() {
             // The client's requests are done before its close is answered.
             self.ends = Some(id);
             return;
@@ -89,6 +89,14 @@ impl Client {
         } else {
             self.fences.push(Fence { open, channel, id });
         }
+    }
+
+    /// A client need not wait for answers before it closes. Some requests wait for publishes, and a
+    /// new leader may turn some away, to be asked again.
+    fn has_unfinished_requests(&self) -> bool {
+        let may_be_asked_again =
+            |asked: &Asked| asked.ask.is_harmful_if_late() && asked.ask.consumer().is_none();
+        !self.behind.is_empty() || self.asked.values().any(may_be_asked_again)
     }
 
     /// Takes lanes that have answered, or never will, out of the fences; answers those that are done.
@@ -354,7 +362,8 @@ impl Client {
                 self.ask_owner(id, asked);
             }
         }
-        if self.behind.is_empty()
+        if self.ends.is_some()
+            && !self.has_unfinished_requests()
             && let Some(id) = self.ends.take()
         {
             self.fence(0, id);

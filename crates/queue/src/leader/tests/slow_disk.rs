@@ -256,3 +256,18 @@ fn a_time_to_live_of_zero_lasts_until_a_channel_has_given_leave() {
         assert_eq!(rig.ready(), [0; 0], "the channel is full");
     }
 }
+
+#[test]
+fn an_exact_deadline_outlasts_the_coming_of_a_consumer_that_needs_leave() {
+    let rules = Rules {
+        exact_expiry: true,
+        ..Rules::default()
+    };
+    for mut rig in Rig::both(&rules) {
+        rig.publish([plain(1), plain(2).living(20)]);
+        consume_by_leave(&mut rig);
+        rig.pass(30);
+        rig.pass(30);
+        assert_eq!(rig.ready(), [1]);
+    }
+}
