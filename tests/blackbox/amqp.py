@@ -284,6 +284,7 @@ class Connection:
         assert reader.number(">H") == 60, "content of another class than basic"
         reader.number(">H")
         event.body_size = reader.number(">Q")
+        event.body = bytearray()  # until it is whole: adding to bytes would copy all of it for each frame
         event.header_raw = payload[12:]
         event.properties = wire.decode_properties(event.header_raw)
         self._finish(event, seq)
@@ -291,7 +292,7 @@ class Connection:
     def _finish(self, event: Event, seq: int) -> None:
         assert len(event.body) <= event.body_size, f"more body than announced: {event!r}"
         if len(event.body) == event.body_size:
-            event.last_seq = seq
+            event.body, event.last_seq = bytes(event.body), seq
             del self.unfinished[event.channel]
             self.inbox[event.channel].append(event)
 

@@ -161,19 +161,26 @@ def test_a25_methods_out_of_order(nodes):
         assert connection.closed or connection.eof, step
 
 
+def descriptors(nodes):
+    """How many files and sockets the nodes in use have open, each by its own word."""
+    return sum(each["fd_used"] for node in nodes.distinct for each in nodes.api(node).get("nodes") if nodes.target.number_of(each["name"]) == node)
+
+
 @pytest.mark.slow
-def test_a25_handshake_timeout(nodes, target):
-    """Sockets that stop half-way through the handshake hinder nobody and are closed after the handshake timeout of ten seconds."""
+def test_a25_handshake_timeout(nodes, target, as_written):
+    """Sockets that stop half-way through the handshake hinder nobody, are closed after the handshake timeout of ten seconds, and count no more."""
     started = time.monotonic()
-    idle = []
+    idle = {}  # with the time at which each was opened
     for number in range(200):
+        opened = time.monotonic()
         sock = socket.create_connection(target.amqp(nodes.number(number % 3 + 1)), timeout=5)
         sock.sendall((b"", b"AMQ", wire.PROTOCOL_HEADER)[number % 3])
-        idle.append(sock)
+        idle[sock] = opened
     for node in (1, 2, 3):
         with nodes.connect(node) as connection:
             assert connection.alive
-    left, closed_at = set(idle), []
+    held = descriptors(nodes)
+    left, lasted = set(idle), []
     while left and time.monotonic() - started < 20:
         readable, _, _ = select.select(list(left), [], [], 1)
         for sock in readable:
@@ -183,9 +190,14 @@ def test_a25_handshake_timeout(nodes, target):
                 data = b""
             if not data:
                 left.discard(sock)
-                closed_at.append(time.monotonic() - started)
+                lasted.append(time.monotonic() - idle[sock])
     assert not left, f"{len(left)} of 200 are still open after 20 s"
-    assert min(closed_at) > 5, "closed long before the handshake timeout"
+    assert min(lasted) > 9.9, "closed before the handshake timeout"
+    if as_written:  # a busy machine may be late
+        assert max(lasted) < 11, "closed long after the handshake timeout"
+    # While this side still has them open. Storage may open some files meanwhile.
+    with target.differs("rabbitmq", "its figures are some seconds old", strict=False):
+        eventually(lambda: descriptors(nodes) <= held - 180, 10, f"the nodes count the sockets out of their {held} descriptors")
     for sock in idle:
         sock.close()
     for node in (1, 2, 3):

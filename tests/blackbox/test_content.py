@@ -7,7 +7,7 @@ import pytest
 import wire
 from amqp import ChannelClosed, V, refused
 from helpers import spread_only
-from replicated import queue_on_each, settled_leader
+from replicated import queue_led_by, queue_on_each, settled_leader
 from targets import eventually
 
 # --- A21: empty bodies ------------------------------------------------------------------------------------------------------------
@@ -163,18 +163,25 @@ def test_bodies_are_cut_to_the_receivers_frames(nodes, frame_max):
     assert max(size for _, _, size, _ in receiver.frames) <= frame_max
 
 
-def test_a20_a_get_is_cut_too_and_a_header_that_cannot_be_is_sent_whole(nodes):
-    """As RabbitMQ does. A header beyond the publisher's own frame_max ends its connection alone."""
+def test_a20_gets_and_deliveries_are_cut_and_a_header_that_cannot_be_is_sent_whole(nodes):
+    """As RabbitMQ does, with the queue at a third node. A header beyond the publisher's own frame_max ends its connection alone."""
+    queue = queue_led_by(nodes, nodes.number(2))
     publisher, receiver = nodes.channel(1, confirm=True), nodes.connect(3, frame_max=4096)
-    publisher.queue_declare("q1")
-    ch, body = receiver.channel(), bytes(range(250)) * 40_000
-    assert publisher.routed("", "q1", body, properties={"delivery_mode": 2})
-    assert ch.get("q1").body == body
+    ch, longest = receiver.channel(), bytes(range(250)) * 40_000
+    bodies = [longest[:size] for size in (0, 1, 4087, 4088, 4089, 8176, len(longest))]
+    for body in bodies:
+        assert publisher.routed("", queue, body, properties={"delivery_mode": 2})
+        assert ch.get(queue).body == body, "by get"
+    tag = ch.consume(queue, no_ack=True)
+    for body in bodies:
+        assert publisher.routed("", queue, body, properties={"delivery_mode": 2})
+        assert ch.deliveries(1)[0].body == body, "by deliver"
+    ch.cancel(tag)
     assert max(size for _, _, size, _ in receiver.frames) == 4096
-    assert publisher.routed("", "q1", b"", headers={"long": "x" * 20_000})
-    publisher.connection.send_raw(publisher.publish_bytes("", "q1", headers={"long": "x" * 140_000})[:100])
+    assert publisher.routed("", queue, b"", headers={"long": "x" * 20_000})
+    publisher.connection.send_raw(publisher.publish_bytes("", queue, headers={"long": "x" * 140_000})[:100])
     publisher.connection.expect_close(501)
-    assert len(ch.get("q1").headers["long"]) == 20_000
+    assert len(ch.get(queue).headers["long"]) == 20_000
 
 
 # --- A23: field tables ------------------------------------------------------------------------------------------------------------
@@ -257,17 +264,24 @@ def test_a23_order_and_repeats_are_kept(nodes):
 
 
 @pytest.mark.slow
-def test_a23_types_survive_a_restart(nodes, target):
-    """A persistent message's header octets are the same after its node was killed and started; so are a binding's arguments."""
+def test_a23_types_survive_a_restart(nodes, as_written):
+    """A persistent message's header octets are the same after a node, or as written each, was killed and started; so are a binding's arguments."""
     raw = inside(EVERY_TYPE)
     ch = nodes.channel(2, confirm=True)
     ch.queue_declare("q1")
     ch.queue_bind("q1", "amq.headers", "", [("x-match", "all"), ("n", V("s", 5)), ("x", V("S", b"\x80"))])
-    ch.publish_confirmed("", "q1", b"m", headers=raw, properties={"delivery_mode": 2})
-    nodes.restart(2)
+    for _ in range(2):
+        assert ch.routed("", "q1", b"m", headers=raw, properties={"delivery_mode": 2})
+    if as_written:  # no replica is left that has them in memory
+        nodes.restart_all()
+    else:
+        nodes.restart(2)
     ch = nodes.channel(3, confirm=True)
     eventually(lambda: nodes.channel(3).exists("q1"), 10)
-    assert ch.get("q1").headers.raw == raw
+    assert ch.get("q1").headers.raw == raw, "by get"
+    ch.consume("q1", no_ack=True)
+    assert ch.deliveries(1)[0].headers.raw == raw, "by deliver"
+    assert [event.headers.raw for event in ch.publish_confirmed("", "none", b"m", headers=raw).returned] == [raw], "by return"
     assert ch.routed("amq.headers", "", headers=[("x", V("S", b"\x80")), ("n", V("l", 5))])
     assert not ch.routed("amq.headers", "", headers=[("x", V("S", b"\x81")), ("n", V("l", 5))])
 

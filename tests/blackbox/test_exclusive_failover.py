@@ -1,6 +1,8 @@
 """A29: clients with exclusive queues come back after their node, or they themselves, went away; the old queues don't haunt the new."""
 
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -19,22 +21,26 @@ def flags(number):
 
 
 def settle_in(nodes, node, numbers, patience=PATIENCE_S):
-    """A connection for each of these numbers declares, binds and consumes its queue, trying again while it is locked."""
-    channels, started = {}, time.monotonic()
-    for number in numbers:
+    """A client for each of these numbers, all at once, connects and declares, binds and consumes its queue, trying again while it is locked."""
+    together, started = threading.Barrier(len(numbers), timeout=30), time.monotonic()
+
+    def client(number):
+        together.wait()
         connection = nodes.connect(node(number))
-        while number not in channels:
+        while True:
             ch = connection.channel()
             try:
                 ch.queue_declare(f"reply.{number}", exclusive=True, **flags(number))
                 ch.queue_bind(f"reply.{number}", "x1", f"key.{number}")
                 ch.consume(f"reply.{number}", no_ack=True)
-                channels[number] = ch
+                return ch
             except ChannelClosed as closed:
                 assert closed.code == 405, closed
                 assert time.monotonic() - started < patience, f"reply.{number} is still locked after {patience} s"
                 time.sleep(0.05)
-    return channels
+
+    with ThreadPoolExecutor(len(numbers)) as pool:
+        return dict(zip(numbers, pool.map(client, numbers)))
 
 
 def prove(nodes, channels):
@@ -86,7 +92,7 @@ def test_a29_the_clients_are_gone_and_back(nodes):
 @pytest.mark.slow
 @spread_only
 @pytest.mark.parametrize("how", ["kill", "stop"])
-def test_a29_the_node_is_gone_and_back(nodes, target, how):
+def test_a29_the_node_is_gone_and_back(nodes, target, how, as_written):
     """N1 dies or stops with two hundred exclusive queues: declared again at N2 and N3 in a few seconds, and N1's return harms none."""
     prepare(nodes)
     channels = settle_in(nodes, lambda number: 1, range(CLIENTS))
@@ -96,8 +102,13 @@ def test_a29_the_node_is_gone_and_back(nodes, target, how):
     else:
         target.stop(1)
         nodes.forget(1)
-    # A node that died is noticed by missed heartbeats first: the failure-detection time is part of the patience.
-    channels = settle_in(nodes, away, range(CLIENTS), 2 * PATIENCE_S)
+    # A node that died is noticed by missed heartbeats first: the failure-detection time is part of the patience, and a busy machine needs more.
+    started = time.monotonic()
+    channels = settle_in(nodes, away, range(CLIENTS), PATIENCE_S if as_written else 2 * PATIENCE_S)
+    took = time.monotonic() - started
+    print(f"{how}: all clients were back after {took:.3f} s")
+    if as_written:  # a declare may be kept waiting instead of being refused
+        assert took < PATIENCE_S, f"the clients were back after {took} s"
     publisher = nodes.channel(2, confirm=True)
     assert publisher.routed("x1", "key.7", b"early")
     assert channels[7].deliveries(1)[0].body == b"early"

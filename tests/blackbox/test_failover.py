@@ -107,7 +107,7 @@ def test_a31_the_consumers_node_becomes_leader(nodes, target):
     """The new leader is the node of one consumer's connection: the same promises, for it and for one at the third node."""
     target.skip_on("rabbitmq", "a durable classic queue has no other node to go to")
     queue = queue_led_by(nodes, 1)
-    fill(nodes.channel(1, confirm=True), queue, 1, 100)
+    fill(nodes.channel(1, confirm=True), queue, 1, 1000)
     channels = {node: nodes.channel(node) for node in (2, 3)}
     held = {}
     for node, ch in channels.items():
@@ -130,6 +130,14 @@ def test_a31_the_consumers_node_becomes_leader(nodes, target):
     # Old tags are used up: acking one again is what it always is.
     other.ack(held[5 - new][0].delivery_tag)
     other.expect_close(406, "basic.ack")
+    # The one that is left acks what it holds, and gets all the rest, with the ten that the closed channel held.
+    for event in (*held[new][6:], *got):
+        at_leader.ack(event.delivery_tag)
+    rest = [event for _, event in take_all([at_leader], 975)]
+    acked = (*held[new][:5], *held[new][6:], *held[5 - new], *got, *rest)
+    assert sorted(int(event.body) for event in acked) == list(range(1, 1001)), "each message is acked once"
+    at_leader.close()
+    ready(nodes, queue, 0, [2, 3])
 
 
 @pytest.mark.parametrize("how", ["kill", "stop"])

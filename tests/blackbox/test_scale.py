@@ -17,6 +17,7 @@ BINDINGS = int(os.environ.get("WARREN_A35_BINDINGS", "10000"))
 EXCLUSIVE_QUEUES = int(os.environ.get("WARREN_A35_QUEUES", "20000"))
 RATE = int(os.environ.get("WARREN_A35_RATE", "1000"))
 OTHERS = 50
+DOOMED_EVERY = 11  # no divisor of OTHERS, so that each of those still has its share
 EXPORTED_BINDINGS, EXPORTED_QUEUES = 100_000, 100
 
 pytestmark = pytest.mark.timed("it bounds the latency of confirms at full load")
@@ -28,15 +29,20 @@ def scaled(target, count, part):
 
 
 class Load:
-    """Publishes with confirms at one node, at a steady rate, in a thread of its own, and keeps every confirm's latency."""
+    """Publishes with confirms at one node, at a steady rate, in a thread of its own, and keeps every confirm's latency.
 
-    def __init__(self, nodes, node):
+    With `doomed`, some of the publishes are for the queue of `bind_many` alone, each by another of its bindings.
+    """
+
+    def __init__(self, nodes, node, doomed=False):
         self.node, self.rate = node, scaled(nodes.target, RATE, 3)
         self.connection = nodes.connect(node, timeout=30)
         self.channel = self.connection.channel()
         self.channel.confirm_select()
         self.frames = [self.channel.publish_bytes("x1", f"other.{number}", b"m", mandatory=True) for number in range(OTHERS)]
         self.latencies, self.returned, self.error, self.took = [], 0, None, 0.0
+        self.bindings = scaled(nodes.target, BINDINGS, 10) if doomed else 0
+        self.doomed, self.too_late, self.nacked = [], [], []  # numbers: of those publishes, of those of them that came back, of all that were nacked
         self.over = threading.Event()
         self.thread = threading.Thread(target=self.guarded)
         self.thread.start()
@@ -54,28 +60,41 @@ class Load:
             if not self.over.is_set():
                 due = int((now - started) * self.rate)
                 if due > number:
-                    self.connection.send_raw(b"".join(self.frames[each % OTHERS] for each in range(number, due)))
+                    self.connection.send_raw(b"".join(self.publish_bytes(each + 1) for each in range(number, due)))
                     sent.extend((each + 1, now) for each in range(number, due))
                     number, self.took = due, now - started
             self.connection.pump_for(0.002)
             self.take(sent)
             assert not sent or now - sent[0][1] < 20, f"node {self.node}: publish {sent[0][0]} has no outcome after 20 s"
 
+    def publish_bytes(self, number):
+        if not self.bindings or number % DOOMED_EVERY:
+            return self.frames[number % OTHERS]
+        self.doomed.append(number)
+        binding = number * 997 % self.bindings
+        return self.channel.publish_bytes("x1", f"many.{binding}.x.{binding % 7}", b"%d" % number, mandatory=True)
+
     def take(self, sent):
         inbox = self.connection.inbox[self.channel.number]
         while inbox:
             event, now = inbox.popleft(), time.monotonic()
             if event.name == "basic.return":
-                self.returned += 1
+                if event.routing_key.startswith("many."):
+                    self.too_late.append(int(event.body))
+                else:
+                    self.returned += 1
                 continue
-            assert event.name == "basic.ack", event
+            assert event.name in ("basic.ack", "basic.nack"), event
+            settled = []
             if event.multiple:
                 while sent and sent[0][0] <= event.delivery_tag:
-                    self.latencies.append(now - sent.popleft()[1])
+                    settled.append(sent.popleft())
             else:
-                item = next(item for item in sent if item[0] == event.delivery_tag)
-                sent.remove(item)
-                self.latencies.append(now - item[1])
+                settled.append(next(item for item in sent if item[0] == event.delivery_tag))
+                sent.remove(settled[0])
+            self.latencies.extend(now - at for _, at in settled)
+            if event.name == "basic.nack":
+                self.nacked.extend(number for number, _ in settled)
         self.connection.frames.clear()
 
     def stop(self):
@@ -86,8 +105,15 @@ class Load:
         if self.error:
             raise self.error
         assert self.returned == 0, f"node {self.node}: {self.returned} publishes came back"
+        assert not set(self.nacked) - set(self.doomed), f"node {self.node}: publishes to queues that stay are among the nacked: {self.nacked}"
         assert len(self.latencies) > 0.9 * self.rate * self.took > 50, f"node {self.node}: {len(self.latencies)} publishes in {self.took} s"
         return sorted(self.latencies)[int(len(self.latencies) * 0.99)]
+
+    def check_doomed(self):
+        """The queue was never half deleted: it took publishes by every binding up to some moment; those under way then are nacked, all later ones come back."""
+        taken = len(self.doomed) - len(self.nacked) - len(self.too_late)
+        assert taken > 0 and self.too_late, f"node {self.node}: {taken} publishes were taken, {len(self.too_late)} came back"
+        assert sorted(self.nacked) + sorted(self.too_late) == self.doomed[taken:], f"node {self.node}: nacked {self.nacked}, returned {self.too_late}"
 
 
 def others(nodes):
@@ -130,19 +156,21 @@ def listed(api, vhost, queue):
         return False
 
 
-def gone(nodes, queue):
-    """No node lists the queue or a binding of it, within ten seconds."""
+def gone(nodes, queue, started):
+    """No node lists the queue or a binding of it, nor any but the fifty others, within ten seconds of `started` for all nodes together."""
+    deadline = started + 10
     for node in nodes.distinct:
         api = nodes.api(node)
 
-        eventually(lambda: not listed(api, nodes.vhost, queue), 10, f"{queue} is gone on node {node}")
+        eventually(lambda: not listed(api, nodes.vhost, queue), deadline - time.monotonic(), f"{queue} is gone on node {node}")
 
         def nothing():
-            assert queue not in [q["name"] for q in api.get("queues", nodes.vhost)]
+            assert {q["name"] for q in api.get("queues", nodes.vhost)} == {f"other{number}" for number in range(OTHERS)}
             assert len(nodes.bindings(api, "x1")) == OTHERS
             return True
 
-        eventually(nothing, 10, f"{queue} and its bindings are gone on node {node}")
+        eventually(nothing, deadline - time.monotonic(), f"{queue} and its bindings are gone on node {node}")
+        assert time.monotonic() < deadline, f"{queue} took {time.monotonic() - started} s to go on node {node}"
         with Connection(nodes.target.amqp(node), vhost=nodes.vhost) as connection:
             ch = connection.channel()
             ch.confirm_select()
@@ -191,8 +219,8 @@ def check_latency(nodes, loads):
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("way", ["delete", "owner closes", "auto-delete"])
-def test_a35_one_queue_with_thousands_of_bindings(nodes, target, way):
-    """Deleting it in any of three ways is complete on all nodes in ten seconds, while confirms elsewhere stay under half a second."""
+def test_a35_one_queue_with_thousands_of_bindings(nodes, target, way, as_written):
+    """Deleting it in any of three ways is complete on all nodes in ten seconds, while confirms stay under half a second."""
     others(nodes)
     if way == "delete":
         connection, ch = bind_many(nodes, "q1")
@@ -201,23 +229,29 @@ def test_a35_one_queue_with_thousands_of_bindings(nodes, target, way):
     else:
         connection, ch = bind_many(nodes, "q1", auto_delete=True)
     quiet = Quiet(nodes)
-    loads = [Load(nodes, node) for node in nodes.distinct]
+    loads = [Load(nodes, node, doomed=as_written) for node in nodes.distinct]
     time.sleep(1)  # a second of the load as it is without the deletion
+    if as_written:
+        eventually(lambda: ch.exists("q1").message_count, 10, "the load reaches q1")
+    started = time.monotonic()
     if way == "delete":
         nodes.channel(1).queue_delete("q1")
     elif way == "owner closes":
         connection.close()
     else:
         ch.cancel(ch.consume("q1"))
-    gone(nodes, "q1")
+    gone(nodes, "q1", started)
     time.sleep(1)  # a second of the load in which late clean-up would show
     check_latency(nodes, loads)
+    if as_written:
+        for load in loads:
+            load.check_doomed()
     quiet.check(entries=5, octets=4 << 20)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a35_thousands_of_exclusive_queues(nodes, target):
+def test_a35_thousands_of_exclusive_queues(nodes, target, as_written):
     """A connection with thousands of exclusive queues drops: all of them and their bindings are gone in ten seconds."""
     others(nodes)
     connection = nodes.connect(2, timeout=60)
@@ -242,6 +276,8 @@ def test_a35_thousands_of_exclusive_queues(nodes, target):
         for number in (0, count // 2, count - 1):
             eventually(lambda: not listed(nodes.api(node), nodes.vhost, f"mine{number}"), 10, f"mine{number} is gone on node {node}")
     took = time.monotonic() - started
+    if as_written:  # whole lists, too
+        gone(nodes, "mine0", started)
     time.sleep(1)  # a second of the load in which late clean-up would show
     check_latency(nodes, loads)
     quiet.check(entries=50, octets=16 << 20)
