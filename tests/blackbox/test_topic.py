@@ -93,10 +93,21 @@ def test_a06_empty_key_stays_inside_its_exchange(nodes, names):
     scenario.check({1})
 
 
+def cause_a_snapshot(nodes):
+    """The metadata group makes one after 50,000 entries. Some more are left to be replayed."""
+    channel, before = nodes.channel(1), nodes.target.digest(1)["applied_index"]
+    for _ in range(25_500):
+        channel.exchange_declare("filler")
+        channel.exchange_delete("filler")
+    assert nodes.target.digest(1)["applied_index"] >= before + 51_000
+
+
 @pytest.mark.slow
-def test_a06_after_restarts(nodes, names):
+def test_a06_after_restarts(nodes, names, as_written):
     """The same after every node was killed and started, and after an empty binding was removed since."""
     scenario = EmptyKeys(nodes, names)
+    if as_written:
+        cause_a_snapshot(nodes)
     nodes.restart_all()
     eventually(lambda: nodes.connect(3).channel().exists("x1-empty"), 10)
     scenario.check()
