@@ -188,9 +188,7 @@ impl Index {
             self.dirty = true;
             self.live -= u64::from(removed);
             self.trim();
-            if !self.marks.is_empty() {
-                self.marks.remove(position..end);
-            }
+            self.marks.remove(position..end);
         }
         removed
     }

@@ -84,10 +84,15 @@ impl Marks {
     }
 
     /// Takes away the marks of these positions.
+    #[inline]
     pub(crate) fn remove(&mut self, positions: Range<u64>) {
-        if positions.is_empty() {
-            return;
+        // Most queues have none, and pay only for this look.
+        if !self.is_empty() && !positions.is_empty() {
+            self.remove_from_pages(positions);
         }
+    }
+
+    fn remove_from_pages(&mut self, positions: Range<u64>) {
         let numbers = positions.start / PAGE..=(positions.end - 1) / PAGE;
         let emptied = self.pages.extract_if(numbers, |number, page| {
             let below = |end: u64| bits_below(end.saturating_sub(number * PAGE));

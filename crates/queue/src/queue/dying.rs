@@ -138,9 +138,7 @@ impl Queue {
         {
             return self.drop_dead(position, reason.into());
         }
-        if !self.marks.is_empty() {
-            self.marks.remove(position..position + 1);
-        }
+        self.marks.remove(position..position + 1);
         let is_replicated = self.replicated.is_some();
         let dead = self.dead();
         let number = dead.latest.0 + u64::from(position != dead.latest.1 + 1);

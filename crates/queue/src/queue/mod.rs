@@ -294,9 +294,7 @@ impl Queue {
     #[inline]
     fn remove(&mut self, position: u64, cause: Cause) {
         self.records.release(position);
-        if !self.marks.is_empty() {
-            self.marks.remove(position..position + 1);
-        }
+        self.marks.remove(position..position + 1);
         self.log(Change::Removed(position..position + 1, cause));
     }
 }
