@@ -54,7 +54,7 @@ impl Leader {
             return;
         }
         if question.ask.consumer().is_some() {
-            self.sessions.entry(session).or_default().insert(id);
+            self.note_use(session, id);
         }
         if question.ask.is_use() {
             self.renew(id, turn);

@@ -6,7 +6,10 @@ use super::{Leader, Turn};
 use crate::calls::{Call, ConsumerCall};
 use crate::cause::Cause;
 use crate::queue::consumers_of;
-use warren_model::{Credit, Incarnation, NodeId, SessionId};
+use warren_model::{Credit, Incarnation, NodeId, QueueId, SessionId};
+
+/// A session's list of queues is not searched for deleted ones while it is no longer than this.
+const QUEUES_UNSEARCHED: usize = 64;
 
 impl Leader {
     /// Something about a consumer that needs no answer.
@@ -26,6 +29,15 @@ impl Leader {
         });
         if was_last == Some(true) {
             self.delete_unused(call.queue, Some(id.session), None, turn);
+        }
+    }
+
+    /// A session has a consumer or getter at a queue. Deleted queues leave its list when they are
+    /// most of it: a deletion does not know whose lists it is on.
+    pub(super) fn note_use(&mut self, session: SessionId, queue: QueueId) {
+        let used = self.sessions.entry(session).or_default();
+        if used.insert(queue) && used.len() > 2 * self.queues.len() + QUEUES_UNSEARCHED {
+            used.retain(|id| self.queues.contains_key(id));
         }
     }
 

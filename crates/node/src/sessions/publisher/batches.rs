@@ -225,6 +225,10 @@ impl Publisher {
             return false;
         }
         self.flush();
+        // The shard's log counts this session's batches until its leader hears of the end.
+        if self.to_shards.contains_key(&shard) {
+            self.known_to.extend(self.node.address_of_shard(shard));
+        }
         let numbers: Vec<u64> = self
             .to_shards
             .get(&shard)

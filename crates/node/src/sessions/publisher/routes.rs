@@ -12,6 +12,8 @@ use warren_model::QueueId;
 
 /// More routes than this are not remembered: the table itself answers in about a microsecond.
 const ROUTES_MAX: usize = 16 * 1024;
+/// Nor are more queues than this, over all routes: a megabyte.
+const HOPS_MAX: usize = 64 * 1024;
 /// Routes with more bytes of further keys are not remembered.
 const COPIES_MAX: usize = 512;
 
@@ -90,6 +92,8 @@ pub(super) struct RouteCache {
     index: HashTable<u32>,
     hasher: DefaultHashBuilder,
     last: usize,
+    /// Of all routes.
+    hops: usize,
 }
 
 impl RouteCache {
@@ -116,9 +120,10 @@ impl RouteCache {
         if sought.copies.len() > COPIES_MAX {
             return;
         }
-        if self.version != version || self.routes.len() >= ROUTES_MAX {
+        if self.version != version || self.routes.len() >= ROUTES_MAX || self.hops >= HOPS_MAX {
             self.forget(version);
         }
+        self.hops += known.hops.len();
         let hash = self.hasher.hash_one(sought);
         self.last = self.routes.len();
         self.routes.push(Remembered {
@@ -140,6 +145,7 @@ impl RouteCache {
         self.routes.clear();
         self.index.clear();
         self.last = 0;
+        self.hops = 0;
     }
 }
 
@@ -188,6 +194,23 @@ mod tests {
         assert_eq!(cache.find(1, elsewhere), None);
         assert_eq!(cache.find(2, sought(&five, b"")), None);
         assert_eq!(cache.find(2, sought(&five, b"")), None);
+    }
+
+    #[test]
+    fn wide_routes_with_ever_new_keys_do_not_add_up() {
+        let mut cache = RouteCache::default();
+        let hop = Hop {
+            queue: QueueId(1),
+            outgoing: Some(0),
+            is_delayed: false,
+        };
+        for n in 0..1000u64 {
+            let key = n.to_le_bytes();
+            cache.remember(1, sought(&key, b""), known(&[hop; 1000], 0));
+            assert!(cache.find(1, sought(&key, b"")).is_some());
+        }
+        let kept: usize = cache.routes.iter().map(|route| route.hops.len()).sum();
+        assert!(kept <= HOPS_MAX + 1000, "{kept}");
     }
 
     #[test]

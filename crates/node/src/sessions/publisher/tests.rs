@@ -153,6 +153,10 @@ async fn a_batch_that_is_sent_again_counts_once() {
     }
     let outcomes = session.publisher.outcomes().map(|(t, ok)| (t.sequence, ok));
     assert_eq!(outcomes.collect::<Vec<_>>(), [(7, true)]);
+    let known_to = std::mem::take(&mut session.publisher.known_to);
+    session.publisher.leader_announced(shard, term);
+    let told = &session.publisher.known_to;
+    assert_eq!(*told, known_to, "each next leader hears of the end");
     drop(session);
     assert!(world.client.get("a").await);
     assert!(!world.client.get("a").await);

@@ -5,7 +5,7 @@ use crate::calls::{Answer, Ask};
 use crate::entry::{Op, Reader};
 use crate::leader::{Leader, Purpose};
 use crate::testing::plain;
-use warren_model::{Level, Rules, Settlement};
+use warren_model::{Level, QueueId, Rules, Settlement};
 
 fn with_messages(count: u64) -> Rig {
     let mut rig = Rig::replicated(Rules::default());
@@ -183,6 +183,22 @@ fn publishes_wait_for_the_end_of_a_deletion_which_counts_those_under_way() {
     assert_eq!(
         (rig.state.queues().count(), rig.leader.memory_bytes()),
         (0, 0)
+    );
+}
+
+#[test]
+fn a_session_that_uses_ever_new_queues_is_not_remembered_by_the_deleted_ones() {
+    let mut rig = with_messages(1);
+    rig.consume(1, 0, 0);
+    for deleted in 100..10_000 {
+        rig.leader.note_use(SESSION, QueueId(deleted));
+    }
+    assert!(rig.leader.sessions[&SESSION].len() < 100);
+    rig.act(|leader, turn| leader.session_gone(SESSION, turn));
+    assert_eq!(
+        rig.ready(),
+        [1],
+        "the queue that is there stays on its list"
     );
 }
 
