@@ -103,6 +103,36 @@ def test_a31_leader_goes_under_two_consumers(nodes, target, how, queue_type):
     ready(nodes, queue, 0)
 
 
+@pytest.mark.parametrize("how", ["kill", "transfer"])
+def test_a_consumer_that_asks_for_it_is_cancelled_by_a_failover(nodes, target, how):
+    """It keeps what it holds. One goes on whose client cannot be told, or whose queue would be deleted with it."""
+    target.skip_on("rabbitmq", "only its mirrored queues did that")
+    asking = {"x-cancel-on-ha-failover": True}
+    queue, other, fleeting = (queue_led_by(nodes, 1, auto_delete=auto_delete) for auto_delete in (False, False, True))
+    ch, deaf = nodes.channel(2), nodes.connect(2, capabilities={}).channel()
+    fill(nodes.channel(2, confirm=True), queue, 1, 4)
+    ch.qos(2)
+    tag = ch.consume(queue, arguments=asking)
+    held = ch.deliveries(2)
+    deaf.consume(other, arguments=asking)
+    unasked = nodes.channel(3)
+    unasked.consume(other, arguments={"x-cancel-on-ha-failover": False})
+    unasked.consume(fleeting, arguments=asking)
+    give_up(nodes, target, how, queue)
+    for name in (other, fleeting):
+        if how == "transfer" and leader(nodes, name, 2) == 1:
+            give_up(nodes, target, how, name)
+    assert ch.wait("basic.cancel", timeout=10).consumer_tag == tag
+    ch.ack(held[0].delivery_tag)
+    assert [ch.exists(name).consumer_count for name in (queue, other, fleeting)] == [0, 2, 1]
+    ch.consume(queue, arguments=asking)
+    assert [event.body for event in ch.deliveries(2)] == bodies(3, 4)
+    ch.reject(held[1].delivery_tag)
+    ready(nodes, queue, 1, [2])
+    assert not ch.quiet(0.3, "basic.cancel"), "the new consumer has seen no failover"
+    take_back(nodes, target, how, queue)
+
+
 def test_a31_the_consumers_node_becomes_leader(nodes, target):
     """The new leader is the node of one consumer's connection: the same promises, for it and for one at the third node."""
     target.skip_on("rabbitmq", "a durable classic queue has no other node to go to")

@@ -1,4 +1,4 @@
-//! Whether the cluster has gone on without a break. Exchanges that are not durable live as long as it does.
+//! Whether the cluster has gone on without a break. Exchanges and lazy queues that are not durable live as long as it does.
 //!
 //! The table deletes them with the first `NodeUp` that finds no other node up. Nodes that were all killed at once are still up in the table,
 //! though, under incarnations that have ended, and the first one back would find them there. So while there is something to lose, a node
@@ -54,7 +54,7 @@ impl Core {
             .filter(|known| known.up && known.id != node)
             .peekable();
         let known = others.peek().is_none()
-            || !table.has_transient_exchanges()
+            || !table.has_replicated_transients()
             || others.any(|known| {
                 self.runs(known.id).is_some_and(|(incarnation, at)| {
                     incarnation <= known.incarnation

@@ -17,8 +17,6 @@ const OF_QUEUES: [&str; 4] = [
     "x-queue-leader-locator",
     "x-queue-master-locator",
 ];
-/// A rule that a queue in memory cannot obey.
-const MODE: &str = "x-queue-mode";
 /// An argument of every exchange.
 const ALTERNATE: &str = "alternate-exchange";
 /// Arguments of exchanges of the type [`HASHING`].
@@ -44,8 +42,7 @@ pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
     match definition {
         // Names without the prefix are somebody's notes.
         Definition::Queue(queue) => names(&queue.arguments, |name| {
-            let is_obeyed = is_rule_argument(name) && (queue.durable || name != MODE);
-            !name.starts_with("x-") || OF_QUEUES.contains(&name) || is_obeyed
+            !name.starts_with("x-") || OF_QUEUES.contains(&name) || is_rule_argument(name)
         }),
         // RabbitMQ's own arguments of exchanges have no prefix that would tell them from notes.
         Definition::Exchange(exchange) => names(&exchange.arguments, |name| {

@@ -43,7 +43,7 @@ impl NodeShare {
     fn of(node: &Node, table: &Table, id: NodeId, replicas: Option<u64>) -> Self {
         let ownership = node.ownership(table);
         let led = ownership.of_shards().filter(|leader| *leader == Some(id));
-        let (exclusive_queues, memory_queues) = table.queues_in_memory(id);
+        let (exclusive_queues, memory_queues) = table.queues_ending_with(id);
         Self {
             placed: table.placed_on(id).count(),
             led: led.count(),

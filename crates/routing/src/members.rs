@@ -351,19 +351,7 @@ impl Table {
                 &record::shard_value(node),
             );
         }
-        let first = SessionId {
-            node,
-            incarnation,
-            number: 0,
-        };
-        let last = SessionId {
-            number: u64::MAX,
-            ..first
-        };
-        let exclusive = self
-            .session_queues
-            .range(first..=last)
-            .flat_map(|(_, queues)| queues);
+        let exclusive = self.exclusive_queues_of(node, incarnation);
         let in_memory = self
             .memory_queues
             .get(&(node, incarnation))
@@ -373,6 +361,21 @@ impl Table {
         queues.sort_unstable();
         queues.dedup();
         self.delete_queues(&queues, applied);
+    }
+
+    /// The queues that are exclusive to an incarnation's sessions.
+    pub(crate) fn exclusive_queues_of(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> impl Iterator<Item = &QueueId> {
+        let [first, last] = [0, u64::MAX].map(|number| SessionId {
+            node,
+            incarnation,
+            number,
+        });
+        let sessions = self.session_queues.range(first..=last);
+        sessions.flat_map(|(_, queues)| queues)
     }
 
     fn write_node(&mut self, node: NodeRecord, applied: &mut Applied) {

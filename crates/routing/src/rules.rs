@@ -8,6 +8,7 @@ use crate::arguments::as_text;
 use crate::queue_arguments::QUORUM;
 use crate::table::Table;
 use crate::view::QueueView;
+use warren_model::command::DeclareQueue;
 use warren_model::rules::{DeadLetters, Overflow, Retry, Strategy};
 use warren_model::{Level, Rules};
 use warren_protocol::{OwnedValue, Table as FieldTable, Value};
@@ -92,6 +93,18 @@ impl Table {
             return Rules::default();
         }
         Given::new(queue, &policies.definition).rules()
+    }
+
+    /// Whether a queue that is declared so must live in a shard: only those have a disk.
+    ///
+    /// A policy does not count. It could not move the queues that are there, and one for all queues
+    /// would make each temporary one wait for syncs.
+    pub fn needs_disk(&self, declare: &DeclareQueue) -> bool {
+        let is_lazy = || {
+            let arguments = FieldTable::parse(&declare.arguments).unwrap_or_default();
+            (arguments.get("x-queue-mode")).is_some_and(|mode| as_text(&mode) == Some(b"lazy"))
+        };
+        declare.durable || self.level() >= Level::QUEUE_RULES && is_lazy()
     }
 
     /// The values that make a queue's rules, by their names in policies, and where each comes from.

@@ -84,12 +84,15 @@ impl Table {
         self.nodes.get(&id)
     }
 
-    /// Whether there is an exchange that is not durable.
-    pub fn has_transient_exchanges(&self) -> bool {
-        let mut vhosts = self.vhost_numbers.values();
+    /// Whether something is not durable and yet outlives any one node: an exchange, or a queue in a
+    /// shard.
+    pub fn has_replicated_transients(&self) -> bool {
+        let mut vhosts = self.vhost_numbers.values().map(|slot| &self.vhosts[*slot]);
         vhosts.any(|vhost| {
-            let mut slots = self.vhosts[*vhost].exchanges.values();
-            slots.any(|slot| !self.exchanges[*slot].durable)
+            let mut exchanges = vhost.exchanges.values().map(|slot| &self.exchanges[*slot]);
+            let mut queues = vhost.queues.values().map(|slot| &self.queues[*slot]);
+            exchanges.any(|exchange| !exchange.durable)
+                || queues.any(|queue| !queue.durable && matches!(queue.place, Place::Shard(_)))
         })
     }
 
@@ -98,8 +101,9 @@ impl Table {
         self.draining.contains(&id)
     }
 
-    /// Queues in a node's memory, by whether they are exclusive to a session: those that go when its process ends.
-    pub fn queues_in_memory(&self, id: NodeId) -> (usize, usize) {
+    /// How many queues go when a node's process ends: its sessions' exclusive ones, and the others
+    /// in its memory.
+    pub fn queues_ending_with(&self, id: NodeId) -> (usize, usize) {
         let Some(known) = self.nodes.get(&id) else {
             return (0, 0);
         };
@@ -108,9 +112,9 @@ impl Table {
             let slot = self.find_queue_id(**queue);
             slot.is_some_and(|slot| self.queues[slot].exclusive.is_some())
         };
-        let (exclusive, others): (Vec<&QueueId>, Vec<&QueueId>) =
-            all.into_iter().flatten().partition(is_exclusive);
-        (exclusive.len(), others.len())
+        let others = all.into_iter().flatten().filter(|id| !is_exclusive(id));
+        let exclusive = self.exclusive_queues_of(id, known.incarnation);
+        (exclusive.count(), others.count())
     }
 
     /// Shards that are to have a replica on a node.

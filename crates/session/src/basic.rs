@@ -97,6 +97,9 @@ impl Channel {
             subscription,
             terms: terms_of(m),
             tag,
+            // A client that cannot be told would wait for ever.
+            ends_with_leader: core.consumer_cancel_notify
+                && m.arguments.get("x-cancel-on-ha-failover") == Some(wire::Value::Bool(true)),
         };
         self.ask(
             core,
@@ -228,13 +231,11 @@ impl Channel {
             }
             let shared = &mut self.shared;
             self.unacked.take_through((tag != 0).then_some(tag), |u| {
-                core.settled(u.consumer, shared);
-                host.settle(u.consumer, u.position, settlement);
+                core.settle(&u, settlement, shared, host);
             });
         } else {
             let unacked = self.unacked.take(tag).ok_or_else(|| unknown_tag(tag))?;
-            core.settled(unacked.consumer, &mut self.shared);
-            host.settle(unacked.consumer, unacked.position, settlement);
+            core.settle(&unacked, settlement, &mut self.shared, host);
         }
         core.serve(&mut self.shared, host);
         Ok(Flow::Done)

@@ -4,11 +4,11 @@ use crate::basic::short;
 use crate::channel::{Channel, State};
 use crate::connection::{Core, Session};
 use crate::requests::Waiting;
-use crate::unacked::NOT_HELD;
+use crate::unacked::{NOT_HELD, Unacked};
 use crate::{Fault, Host, Reply, host::Got};
 use std::collections::VecDeque;
-use warren_model::Credit;
 use warren_model::message::Message;
+use warren_model::{Credit, Settlement};
 use warren_protocol::{
     BasicCancel, BasicGetOk, CLASS_BASIC, Method, RESOURCE_ERROR, write_content, write_deliver,
 };
@@ -178,12 +178,22 @@ impl Core {
         shared.leaves(number, entry);
         if !entry.holds_messages() {
             self.consumers.remove(&number);
+            host.forget(number);
         }
         self.serve(shared, host);
     }
 
+    /// Settles a message, which may be the last that a cancelled consumer holds.
     #[inline]
-    pub(crate) fn settled(&mut self, number: u32, shared: &mut SharedLimit) {
+    pub(crate) fn settle(
+        &mut self,
+        unacked: &Unacked,
+        settlement: Settlement,
+        shared: &mut SharedLimit,
+        host: &mut impl Host,
+    ) {
+        let number = unacked.consumer;
+        host.settle(number, unacked.position, settlement);
         let Some(entry) = self.consumers.get_mut(&number) else {
             return;
         };
@@ -192,6 +202,7 @@ impl Core {
             shared.used = shared.used.saturating_sub(1);
             if !entry.active && entry.unacked == 0 {
                 self.consumers.remove(&number);
+                host.forget(number);
             }
         }
     }

@@ -68,6 +68,8 @@ pub enum Request {
         terms: Terms,
         /// Its tag, to show to people.
         tag: Vec<u8>,
+        /// It is to be cancelled when its queue gets another leader (`x-cancel-on-ha-failover`).
+        ends_with_leader: bool,
     },
     /// A consumer goes. Answer: [`Reply::Done`], when the queue, if it is deleted with its last consumer, is gone everywhere.
     Cancel {
@@ -231,4 +233,6 @@ pub trait Host {
     fn set_by_leave(&mut self, consumer: u32, by_leave: bool);
     /// The consumer's channel is closed: it goes, and what it holds goes back to the queue.
     fn release(&mut self, consumer: u32);
+    /// The consumer is cancelled and holds nothing: its number is not used again.
+    fn forget(&mut self, consumer: u32);
 }

@@ -155,8 +155,7 @@ impl Channel {
     /// The queues have answered a commit's publishes: its settlements take effect.
     pub(crate) fn settle_committed(&mut self, core: &mut Core, host: &mut impl Host) {
         for (unacked, settlement) in self.unacked.take_aside() {
-            core.settled(unacked.consumer, &mut self.shared);
-            host.settle(unacked.consumer, unacked.position, settlement);
+            core.settle(&unacked, settlement, &mut self.shared, host);
             self.count(core, |counts| {
                 counts.ack += u64::from(settlement == Settlement::Accept)
             });

@@ -31,7 +31,7 @@ pub(crate) async fn get(
                 .filter(|placed| has_majority(&placed.replicas))?;
             Some(&table.node(leader_among(&table, shard, would_be_up)?)?.name)
         });
-    let (exclusive, non_durable) = table.queues_in_memory(turned);
+    let (exclusive, non_durable) = table.queues_ending_with(turned);
     Ok(Json(json!({
         "node": name,
         "event": if is_up(turned) { "loss" } else { "return" },

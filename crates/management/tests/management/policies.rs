@@ -63,9 +63,9 @@ async fn what_has_no_effect_is_told_to_who_declares_it() {
             Some("queue-version"),
         ),
         (
-            "queues/%2F/in-memory",
+            "queues/%2F/not-durable",
             json!({"arguments": {"x-queue-mode": "lazy", "x-queue-leader-locator": "balanced"}}),
-            Some("x-queue-mode"),
+            None,
         ),
     ] {
         for expected in [201, 204] {

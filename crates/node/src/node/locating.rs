@@ -50,8 +50,8 @@ impl Node {
         Ownership { owners, leaders }
     }
 
-    /// Where a queue that is not exclusive lives if it is declared here and now; none while no node
-    /// is up that could take it.
+    /// Where a queue lives if it is declared here and now, unless its connection's node keeps it;
+    /// none while no node is up that could take it.
     pub fn place_of_new(&self, table: &Table, queue: &DeclareQueue) -> Option<Place> {
         self.owners(table).place_of_new(table, self.id(), queue)
     }

@@ -550,6 +550,37 @@ fn the_client_cancels_and_keeps_what_it_holds() {
 }
 
 #[test]
+fn the_host_forgets_a_cancelled_consumer_once_it_holds_nothing() {
+    let cancel = |peer: &mut Peer| {
+        let (consumer_tag, no_wait) = (short("t"), false);
+        let cancel = wire::BasicCancel {
+            consumer_tag,
+            no_wait,
+        };
+        peer.method(1, cancel);
+        peer.answer(Reply::Done);
+    };
+    let ack = |delivery_tag| BasicAck {
+        delivery_tag,
+        multiple: true,
+    };
+    let (mut peer, holder) = with_five();
+    cancel(&mut peer);
+    peer.method(1, ack(4));
+    assert_eq!(peer.host.forgotten, []);
+    peer.method(1, ack(5));
+    assert_eq!(peer.host.forgotten, [holder]);
+
+    peer.session.out().clear();
+    let idle = peer.consume(1, "t", false);
+    cancel(&mut peer);
+    peer.session.out().clear();
+    let timed_out = peer.consume(1, "t", false);
+    peer.session.timed_out(timed_out, 1, &mut peer.host);
+    assert_eq!(peer.host.forgotten, [holder, idle, timed_out]);
+}
+
+#[test]
 fn tags_are_the_channels_and_in_use_once() {
     let mut peer = Peer::open();
     peer.open_channel(2);

@@ -34,6 +34,8 @@ pub enum Call {
 #[derive(Default)]
 pub struct FakeHost {
     pub calls: Vec<Call>,
+    /// Consumers that it was told to forget.
+    pub forgotten: Vec<u32>,
     /// Requests without an answer: channel, id, request.
     pub asked: VecDeque<(u16, u64, Request)>,
     pub queues: BTreeMap<String, QueueRef>,
@@ -347,5 +349,9 @@ impl Host for FakeHost {
 
     fn release(&mut self, consumer: u32) {
         self.calls.push(Call::Release(consumer));
+    }
+
+    fn forget(&mut self, consumer: u32) {
+        self.forgotten.push(consumer);
     }
 }

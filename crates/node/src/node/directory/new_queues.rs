@@ -1,7 +1,7 @@
-//! The place of a queue that is about to be declared, and is not exclusive.
+//! The place of a queue that is about to be declared, unless its connection's node keeps it.
 //!
-//! A durable one gets a shard, another one a node's memory. Its name chooses among all, unless its
-//! [`Locator`] chooses a node first. A queue keeps its place, also when its shard's leader changes.
+//! A durable or lazy one gets a shard, another one a node's memory. Its name chooses among all, unless
+//! its [`Locator`] chooses a node first. A queue keeps its place, also when its shard's leader changes.
 
 use crate::node::directory::owners::Owners;
 use warren_model::command::{DeclareQueue, Place};
@@ -20,7 +20,7 @@ impl Owners {
     ) -> Option<Place> {
         let (vhost, name) = (&queue.vhost, &queue.name);
         let locator = table.locator(queue);
-        if queue.durable {
+        if table.needs_disk(queue) {
             let located = locator.and_then(|wish| located_shard(wish, here, &self.by_shard, queue));
             let by_name = || (self.shards() > 0).then(|| shard_of(vhost, name, self.shards()));
             return located.or_else(by_name).map(Place::Shard);

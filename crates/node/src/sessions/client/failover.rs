@@ -58,6 +58,10 @@ impl Client {
             for consumer in consumers {
                 session.leave_back(consumer, u32::MAX, self);
                 let own = held.remove(&consumer);
+                if self.ends_before(consumer, term) {
+                    self.cancel_for_failover(session, consumer, own.unwrap_or_default());
+                    continue;
+                }
                 let held = own.map(|positions| (consumer, positions));
                 self.reattach(consumer, held.into_iter().collect());
             }
@@ -70,15 +74,33 @@ impl Client {
         }
     }
 
+    /// Whether a consumer has asked to be cancelled when a leader of this term takes over.
+    fn ends_before(&self, consumer: u32, term: u64) -> bool {
+        let ends = |a: &Attachment| a.consumes && a.ends_after_term.is_some_and(|last| last < term);
+        self.attachments.get(&consumer).is_some_and(ends) && !self.is_pending(consumer)
+    }
+
+    /// The new leader hears only of what the consumer holds.
+    fn cancel_for_failover(&mut self, session: &mut Session, consumer: u32, holds: Vec<Age>) {
+        if let Some(attachment) = self.attachments.get_mut(&consumer) {
+            attachment.consumes = false;
+        }
+        self.state_holds(consumer, holds);
+        session.cancelled(consumer, self);
+    }
+
+    /// Whether an owner has yet to answer that it takes this consumer.
+    fn is_pending(&self, consumer: u32) -> bool {
+        let mut asked = self.asked.values();
+        asked.any(|a| matches!(a.ask, Ask::Consume { consumer: c, .. } if c == consumer))
+    }
+
     /// Attaches a consumer of a replicated queue to the shard's leader, with what it holds.
     pub(super) fn reattach(&mut self, consumer: u32, mut held: BTreeMap<u32, Vec<Age>>) {
-        let Some(attachment) = self.attachments.get_mut(&consumer) else {
+        let Some(attachment) = self.attachments.get(&consumer) else {
             return;
         };
-        let pending = self
-            .asked
-            .values()
-            .any(|a| matches!(a.ask, Ask::Consume { consumer: c, .. } if c == consumer));
+        let pending = self.is_pending(consumer);
         let holds = held.remove(&consumer).unwrap_or_default();
         if pending || (!attachment.consumes && holds.is_empty()) {
             return;
@@ -143,10 +165,7 @@ impl Client {
         for consumer in consumers {
             // Grants that are under way to the owner that was are lost.
             session.leave_back(consumer, u32::MAX, self);
-            let pending = self
-                .asked
-                .values()
-                .any(|a| matches!(a.ask, Ask::Consume { consumer: c, .. } if c == consumer));
+            let pending = self.is_pending(consumer);
             let Some(attachment) = self.attachments.get_mut(&consumer) else {
                 continue;
             };

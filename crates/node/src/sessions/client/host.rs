@@ -225,10 +225,10 @@ impl Host for Client {
 
     fn choose_place(&mut self, queue: &DeclareQueue) -> Place {
         let own = Place::Node(self.node.id(), self.id.incarnation);
-        if queue.exclusive {
+        let table = self.node.metadata().table().read();
+        if queue.exclusive && !table.needs_disk(queue) {
             return own;
         }
-        let table = self.node.metadata().table().read();
         match self.node.place_of_new(&table, queue) {
             Some(place) => place,
             // The table refuses a shard before the cluster is founded.
@@ -331,9 +331,12 @@ impl Host for Client {
                 mut subscription,
                 terms,
                 tag,
+                ends_with_leader,
             } => {
                 let settles_itself = subscription.no_ack && matches!(queue.place, Place::Shard(_));
                 subscription.no_ack &= !settles_itself;
+                // A failover must not take the last consumer from a queue that would go with it.
+                let ends_with_leader = ends_with_leader && !self.is_auto_delete(queue);
                 let attachment = Attachment {
                     queue,
                     address: None,
@@ -345,6 +348,7 @@ impl Host for Client {
                     consumes: true,
                     term: 0,
                     settles_itself,
+                    ends_after_term: ends_with_leader.then_some(0),
                     got: (0, 0),
                 };
                 self.attachments.insert(consumer, attachment);
@@ -397,6 +401,7 @@ impl Host for Client {
                     consumes: false,
                     term: 0,
                     settles_itself: false,
+                    ends_after_term: None,
                     got: (0, 0),
                 });
                 let takes = no_ack && matches!(queue.place, Place::Shard(_));
@@ -482,9 +487,31 @@ impl Host for Client {
         self.attachments.remove(&consumer);
         self.reply_addresses.remove(&consumer);
     }
+
+    fn forget(&mut self, consumer: u32) {
+        self.attachments.remove(&consumer);
+        // Asked again as it was, this would claim messages that have gone back since.
+        for asked in self.asked.values_mut() {
+            if let Ask::Reattach {
+                consumer: attached,
+                subscription,
+                holds,
+            } = &mut asked.ask
+                && *attached == consumer
+            {
+                *subscription = None;
+                holds.clear();
+            }
+        }
+    }
 }
 
 impl Client {
+    fn is_auto_delete(&self, queue: QueueRef) -> bool {
+        let table = self.node.metadata().table().read();
+        (table.queue_by_id(queue.id)).is_some_and(|queue| queue.auto_delete)
+    }
+
     /// A refusal by permissions, once the audit log has been told.
     pub(super) fn told(&self, action: &str, object: &str, refusal: Refusal) -> Refusal {
         audit::change_refused(&self.who(), action, &self.vhost, object, &refusal.text);

@@ -81,6 +81,8 @@ struct Attachment {
     /// Of a replicated queue, by a consumer that does not acknowledge: what was written to the client is acknowledged for it, so that a leader that dies does
     /// not take along the knowledge that it was delivered.
     settles_itself: bool,
+    /// Of a consumer that is to be cancelled by a failover: the term of the leader that it began with.
+    ends_after_term: Option<u64>,
     /// Of a getter: the request that was last answered with a message, and that one's position.
     got: (u64, u64),
 }

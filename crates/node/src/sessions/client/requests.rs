@@ -400,6 +400,11 @@ impl Client {
             attachment.address = Some(address);
             if let Some(leader) = attachment.shard().and_then(|s| self.node.leaders().get(s)) {
                 attachment.term = leader.term;
+                if let (Ask::Consume { .. }, Some(first)) =
+                    (&asked.ask, &mut attachment.ends_after_term)
+                {
+                    *first = leader.term;
+                }
             }
         }
         self.publisher.make_known_to(address);
