@@ -8,6 +8,8 @@
 //! - A node that knows that its data was lost founds and promises nothing, fresh as it is.
 //! - A fresh node that hears of a cluster asks its leader to become a member, under its new identity. The leader agrees
 //!   once no node of that name is up; the former identity is removed when the new one has caught up (see `duties`).
+//! - A node that is no member any more is sent nothing: it was removed, or the entry that made it one was overwritten. It
+//!   learns that from the leader that it knows, or else asks around for another one, and joins again.
 //!
 //! After this only the stored membership counts; configured nodes are merely places to look for it.
 
@@ -29,6 +31,8 @@ use crate::wire::{LeaderHint, Reply, Request};
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 /// Becoming a member takes a commit.
 const JOIN_DEADLINE: Duration = Duration::from_secs(5);
+/// Longer without a lease than an election explains, in leases.
+const ADRIFT_LEASES: u32 = 2;
 
 impl Core {
     /// Whether this node has never belonged to a cluster.
@@ -48,7 +52,11 @@ impl Core {
 
     /// Looks for a cluster, or founds one, whenever this node belongs to none. Never ends.
     pub(crate) async fn bootstrap(self: Arc<Self>) {
+        let mut adrift_since = Instant::now();
         while !self.leaving.load(Ordering::Acquire) {
+            if self.lease.is_valid() {
+                adrift_since = Instant::now();
+            }
             if self.editions.standing() != Standing::TakesPart {
                 // It may be a copy of what a node had before it belonged to a cluster.
             } else if self.is_fresh() {
@@ -58,6 +66,9 @@ impl Core {
                 if let Some(leader) = leader {
                     self.join(leader).await;
                 }
+            } else if adrift_since.elapsed() > self.config.lease * ADRIFT_LEASES {
+                self.ask_around().await;
+                adrift_since = Instant::now();
             }
             self.look_around(BOOTSTRAP).await;
         }
@@ -74,6 +85,22 @@ impl Core {
                 .read()
                 .nodes()
                 .any(|known| known.name == self.config.name && known.id != self.me() && known.up)
+    }
+
+    /// Joins a leader that a peer knows and this node does not. For a member, that changes nothing.
+    async fn ask_around(&self) {
+        let peers: Vec<NodeId> = self.links.lock().keys().copied().collect();
+        for peer in peers {
+            if let Some(Reply::Standing {
+                leader: Some(leader),
+                ..
+            }) = self.ask(peer, &Request::Probe, ASK_DEADLINE).await
+                && Some(leader.node) != *self.leader.borrow()
+                && self.may_rejoin()
+            {
+                self.join_through(peer, Some(leader)).await;
+            }
+        }
     }
 
     async fn come_in(&self) {

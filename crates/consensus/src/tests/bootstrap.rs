@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use warren_model::Command;
+
 use super::world::{DEADLINE, World, declared, eventually, has_queue, seeds};
 
 #[tokio::test(start_paused = true)]
@@ -84,6 +86,32 @@ async fn a_wiped_node_comes_back_as_another_and_founds_nothing() {
     // The new identity counts: with it and one other there is a majority.
     world.kill("c").await;
     declared(world.at("a"), "after").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_no_member_joins_again_though_the_leader_that_it_knew_is_gone() {
+    let mut world = World::cluster(&["a", "b", "c", "d", "e"]).await;
+    let leader = world.leader().await;
+    let away = if leader == "e" { "d" } else { "e" };
+    world.kill(away).await;
+    let node = world.id(away);
+    let member = |world: &World| {
+        let mut members = world.at(&leader).status().members.into_iter();
+        members.find(|member| member.node == node)
+    };
+    eventually("it is down", || member(&world).filter(|known| !known.up)).await;
+    let forgotten = Command::NodeForgotten { node };
+    world
+        .at(&leader)
+        .propose(forgotten, DEADLINE)
+        .await
+        .unwrap();
+    eventually("it is removed", || member(&world).is_none().then_some(())).await;
+    declared(world.at(&leader), "q").await;
+    world.kill(&leader).await;
+    world.start(away).await;
+    assert!(world.at(away).wait_routable(DEADLINE).await);
+    assert!(has_queue(world.at(away), "q"));
 }
 
 #[tokio::test(start_paused = true)]
