@@ -24,6 +24,7 @@ use crate::access::AccessState;
 use crate::config::{Config, Settings};
 use crate::lanes::LaneMessage;
 use crate::node::counters::Counters;
+use crate::node::directory::endings::Endings;
 use crate::node::directory::leaders::{KnownLeader, Leaders, Reattaching};
 use crate::node::directory::owners::CurrentOwners;
 use crate::operators::history::History;
@@ -114,6 +115,7 @@ pub struct Node {
     started: Instant,
     /// A reset after having been counted out is under way.
     resetting: AtomicBool,
+    endings: Mutex<Endings>,
     stopping: AtomicBool,
     /// Where lanes and sessions run.
     work: Handle,
@@ -418,15 +420,10 @@ impl Node {
         if let Some(roster) = self.access.roster.get() {
             self.access().note_members(roster);
         }
-        let nodes: Vec<_> = self
-            .metadata()
-            .table()
-            .read()
-            .nodes()
-            .map(|known| (known.id, known.last_ended()))
-            .collect();
-        // Of a node that is up, all sessions of earlier incarnations are gone; of one that is down, this one's, too.
-        for (node, ended) in nodes {
+        let table = self.metadata().table().read();
+        let endings = self.endings.lock().look(table.nodes());
+        drop(table);
+        for (node, ended) in endings {
             if node != self.id {
                 self.to_all_lanes(|| LaneMessage::PeerGone(node, Some(ended)));
             }

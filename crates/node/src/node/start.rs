@@ -108,6 +108,7 @@ impl Node {
             certificates: RwLock::default(),
             started: Instant::now(),
             resetting: AtomicBool::new(false),
+            endings: Mutex::default(),
             stopping: AtomicBool::new(false),
             work,
             config,

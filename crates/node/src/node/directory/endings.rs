@@ -1,0 +1,58 @@
+//! The incarnations that have ended, and their sessions with them.
+//!
+//! The table says that of the nodes that it has. But a node may be marked down and forgotten between
+//! two looks at it, and what its consumers held must go back all the same.
+
+use std::collections::BTreeMap;
+use warren_model::{Incarnation, NodeId};
+use warren_routing::NodeRecord;
+
+/// The nodes that were up at the last look.
+#[derive(Debug, Default)]
+pub(crate) struct Endings(BTreeMap<NodeId, Incarnation>);
+
+impl Endings {
+    /// The last incarnation that has ended, of each node that the table has now or has lost since.
+    pub(crate) fn look<'a>(
+        &mut self,
+        nodes: impl Iterator<Item = &'a NodeRecord>,
+    ) -> BTreeMap<NodeId, Incarnation> {
+        let mut ended = std::mem::take(&mut self.0);
+        for known in nodes {
+            ended.insert(known.id, known.last_ended());
+            if known.up {
+                self.0.insert(known.id, known.incarnation);
+            }
+        }
+        ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_was_never_seen_down_ends_when_it_is_forgotten() {
+        let mut endings = Endings::default();
+        let mut look = |nodes: &[(u64, bool)]| {
+            let record = |&(id, up)| NodeRecord {
+                id: NodeId(id),
+                name: String::new(),
+                address: String::new(),
+                amqp: String::new(),
+                http: String::new(),
+                incarnation: Incarnation(5),
+                up,
+            };
+            let nodes: Vec<NodeRecord> = nodes.iter().map(record).collect();
+            let ended = endings.look(nodes.iter()).into_iter();
+            ended
+                .map(|(node, last)| (node.0, last.0))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(look(&[(1, true), (2, true)]), [(1, 4), (2, 4)]);
+        assert_eq!(look(&[(1, false)]), [(1, 5), (2, 5)]);
+        assert_eq!(look(&[]), []);
+    }
+}
