@@ -567,7 +567,7 @@ fn the_host_forgets_a_cancelled_consumer_once_it_holds_nothing() {
     let (mut peer, holder) = with_five();
     cancel(&mut peer);
     peer.method(1, ack(4));
-    assert_eq!(peer.host.forgotten, []);
+    assert!(peer.host.forgotten.is_empty());
     peer.method(1, ack(5));
     assert_eq!(peer.host.forgotten, [holder]);
 

@@ -13,6 +13,10 @@ impl Client {
     /// The link to a node broke, or the node is gone: nothing that is under way there will be answered.
     pub(crate) fn node_lost(&mut self, session: &mut Session, node: NodeId) {
         self.publisher.node_lost(node);
+        for attachment in self.attachments.values_mut() {
+            let leader = attachment.shard().and_then(|s| self.node.leaders().get(s));
+            attachment.is_cut_off |= leader.is_some_and(|leader| leader.node == node);
+        }
         let unanswered: Vec<u64> = self
             .asked
             .iter()
@@ -44,16 +48,14 @@ impl Client {
             .filter(|(_, a)| !matches!(a.then, Then::Reattached(_)))
             .map(|(id, _)| *id)
             .collect();
-        let consumers: Vec<u32> = self
-            .attachments
-            .iter()
-            .filter(|(_, a)| of_shard(a))
-            .map(|(c, _)| *c)
-            .collect();
+        let mut consumers = Vec::new();
+        for (consumer, attachment) in self.attachments.iter_mut().filter(|(_, a)| of_shard(a)) {
+            attachment.is_cut_off = false;
+            consumers.push(*consumer);
+        }
         if !consumers.is_empty() {
             let mut held =
                 self.held_by(session, |c| self.attachments.get(&c).is_some_and(of_shard));
-            let mut consumers = consumers;
             consumers.sort_unstable();
             for consumer in consumers {
                 session.leave_back(consumer, u32::MAX, self);

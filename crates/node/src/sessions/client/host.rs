@@ -349,6 +349,7 @@ impl Host for Client {
                     term: 0,
                     settles_itself,
                     ends_after_term: ends_with_leader.then_some(0),
+                    is_cut_off: false,
                     got: (0, 0),
                 };
                 self.attachments.insert(consumer, attachment);
@@ -402,6 +403,7 @@ impl Host for Client {
                     term: 0,
                     settles_itself: false,
                     ends_after_term: None,
+                    is_cut_off: false,
                     got: (0, 0),
                 });
                 let takes = no_ack && matches!(queue.place, Place::Shard(_));

@@ -83,6 +83,8 @@ struct Attachment {
     settles_itself: bool,
     /// Of a consumer that is to be cancelled by a failover: the term of the leader that it began with.
     ends_after_term: Option<u64>,
+    /// Of a replicated queue: the link to its leader broke, and no leader has announced itself since.
+    is_cut_off: bool,
     /// Of a getter: the request that was last answered with a message, and that one's position.
     got: (u64, u64),
 }

@@ -388,6 +388,13 @@ impl Client {
             self.asked.insert(id, asked);
             return;
         }
+        // Over a new link it must not overtake its getter's settlements and what that holds: the
+        // leader would take all of that back.
+        if let Ask::Get { consumer, .. } = asked.ask
+            && (self.attachments.get(&consumer)).is_some_and(|getter| getter.is_cut_off)
+        {
+            return self.ask_later(id, asked);
+        }
         asked.to = self.node.owner_of(asked.queue);
         let Some(address) = asked.to else {
             return self.ask_later(id, asked);
