@@ -87,14 +87,22 @@ impl Core {
                 .any(|known| known.name == self.config.name && known.id != self.me() && known.up)
     }
 
-    /// Joins a leader that a peer knows and this node does not. For a member, that changes nothing.
+    /// Joins a leader of this cluster that a peer knows and this node does not.
     async fn ask_around(&self) {
+        // To ask is a sign of life, which a node must not give whose storage has ended its group.
+        if self.raft.metrics().borrow_watched().running_state.is_err() {
+            return;
+        }
+        let own = self.machine.table().read().cluster().map(|(id, _)| id);
         let peers: Vec<NodeId> = self.links.lock().keys().copied().collect();
         for peer in peers {
             if let Some(Reply::Standing {
                 leader: Some(leader),
+                cluster,
                 ..
             }) = self.ask(peer, &Request::Probe, ASK_DEADLINE).await
+                // A link that is older than this node's membership may lead into another cluster.
+                && (own.is_none() || cluster == own)
                 && Some(leader.node) != *self.leader.borrow()
                 && self.may_rejoin()
             {

@@ -115,6 +115,25 @@ async fn a_node_that_is_no_member_joins_again_though_the_leader_that_it_knew_is_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_whose_disk_has_failed_stays_forgotten() {
+    let world = World::cluster(&["a", "b", "c"]).await;
+    let leader = world.leader().await;
+    let failed = if leader == "c" { "b" } else { "c" };
+    let (leader, node) = (world.at(&leader), world.id(failed));
+    let member = || leader.status().members.into_iter().find(|m| m.node == node);
+    world.nodes[failed].disk.fail_syncs(1);
+    declared(leader, "q").await;
+    eventually("it is down", || member().filter(|known| !known.up)).await;
+    let forgotten = Command::NodeForgotten { node };
+    leader.propose(forgotten, DEADLINE).await.unwrap();
+    eventually("it is removed", || member().is_none().then_some(())).await;
+    for _ in 0..100 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert!(member().is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_namesake_of_a_running_node_is_not_taken_in() {
     let mut world = World::cluster(&["a", "b", "c"]).await;
     let mut impostor = World::new();

@@ -134,6 +134,7 @@ impl Node {
             let table = metadata.table().read();
             let _ = node.owners.set(CurrentOwners::new(&table));
             let _ = node.access.roster.set(Roster::new(&table));
+            node.endings.lock().look(table.nodes());
             table.cluster()
         };
         if let Some((_, shards)) = cluster
