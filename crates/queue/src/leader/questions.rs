@@ -82,10 +82,7 @@ impl Leader {
         }
         self.with(id, turn, |served, _| {
             served.is_asked_for |= asked > 0;
-            // A session that is not sure whether it was heard asks again.
-            served
-                .waiting
-                .retain(|(_, q)| (q.session, q.id) != (session, question.id));
+            served.waiting.retain(|(_, q)| !replaces(&question, q));
         });
         self.consider(turn.now.steady, question, turn);
     }
@@ -137,6 +134,18 @@ impl Leader {
             Answered::WhenDeleted => self.when_applied(Due::Deletion(question), turn),
         }
     }
+}
+
+/// Whether a question makes one void that still waits. A session that is not sure whether it was
+/// heard asks again. And a getter's next get shows that another leader has answered its last, whose
+/// message would go back to be overtaken.
+fn replaces(question: &Question, earlier: &Question) -> bool {
+    let is_next_get = matches!(
+        (&question.ask, &earlier.ask),
+        (Ask::Get { consumer: now, .. }, Ask::Get { consumer: before, .. }) if now == before
+    );
+    question.session == earlier.session
+        && (question.id == earlier.id || is_next_get && question.id > earlier.id)
 }
 
 impl Served {

@@ -264,6 +264,16 @@ fn a_get_that_is_asked_twice_takes_one_message_unless_its_answer_may_be_lost() {
 }
 
 #[test]
+fn a_get_that_waits_is_void_when_its_getter_asks_the_next() {
+    let mut rig = with_messages(2);
+    rig.act(|leader, turn| leader.set_backed(false, turn));
+    assert!(rig.get().is_none() && rig.get().is_none());
+    rig.act(|leader, turn| leader.set_backed(true, turn));
+    assert_eq!(flags(&mut rig), [(1, false)]);
+    assert_eq!(rig.ready(), [2]);
+}
+
+#[test]
 fn a_purge_that_may_be_meant_for_an_earlier_term_takes_nothing() {
     let mut rig = with_messages(2);
     rig.elect();
