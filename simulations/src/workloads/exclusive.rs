@@ -58,10 +58,10 @@ async fn take_again(worker: &mut Worker, queue: &str) {
                 return;
             }
             Err(Failure::ChannelClosed(405, _)) => {
-                let (waited, calm) = (
-                    worker.oracle.now() - lost,
-                    worker.oracle.now() - worker.oracle.last_disturbed(),
-                );
+                let now = worker.oracle.now();
+                // Within one step, a node's time may be ahead of the clients'.
+                let calm = now.saturating_sub(worker.oracle.last_disturbed());
+                let waited = now - lost;
                 let verdict = worker
                     .oracle
                     .state()
