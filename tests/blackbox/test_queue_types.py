@@ -32,13 +32,20 @@ def test_a_quorum_queue_is_durable_shared_and_stays(nodes, target, declare, name
 @pytest.mark.parametrize("argument", ["x-max-priority", "x-queue-mode", "x-queue-version"])
 def test_what_only_classic_queues_know(nodes, target, argument):
     """Arguments of classic queues: refused for a quorum queue with 406, naming the argument."""
-    value = "default" if argument == "x-queue-mode" else 1
+    value = "default" if argument == "x-queue-mode" else 2
     if argument == "x-queue-version":
         target.skip_on("rabbitmq", "3.10.8 does not check it")
     text = refusal(nodes, 406, arguments={**QUORUM, argument: value})
     assert argument in text and "invalid arg" in text, text
     nodes.channel(1).queue_declare("q1", arguments={**CLASSIC, argument: value})
     nodes.channel(2).queue_declare("q2", arguments={argument: value})
+
+
+def test_version_1_of_the_store_is_refused_by_name(nodes, target):
+    target.skip_on("rabbitmq", "it refuses that from 4.3 on")
+    text = refusal(nodes, 406, arguments={"x-queue-version": 1})
+    assert "invalid arg 'x-queue-version'" in text and "unsupported queue version '1'" in text, text
+    assert nodes.api(2).get("queues", nodes.vhost) == []
 
 
 @pytest.mark.parametrize(("argument", "value"), [("x-quorum-initial-group-size", 3), ("x-delivery-limit", 5), ("x-dead-letter-strategy", "at-least-once")])

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use serde_json::Value;
 use warren_model::Definition;
-use warren_routing::{DELAYED, DELAYED_TYPE, is_rule_argument, is_rule_key};
+use warren_routing::{DELAYED, DELAYED_TYPE, QUEUE_VERSION, is_rule_argument, is_rule_key};
 
 /// Arguments of queues that have an effect without being rules.
 const OF_QUEUES: [&str; 4] = [
@@ -41,18 +41,21 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
     match definition {
         // Names without the prefix are somebody's notes.
-        Definition::Queue(queue) => names(&queue.arguments, |name| {
-            !name.starts_with("x-") || OF_QUEUES.contains(&name) || is_rule_argument(name)
+        Definition::Queue(queue) => names(&queue.arguments, |name, value| {
+            name.strip_prefix("x-")
+                .is_none_or(|key| is_the_store(key, value))
+                || OF_QUEUES.contains(&name)
+                || is_rule_argument(name)
         }),
         // RabbitMQ's own arguments of exchanges have no prefix that would tell them from notes.
-        Definition::Exchange(exchange) => names(&exchange.arguments, |name| {
+        Definition::Exchange(exchange) => names(&exchange.arguments, |name, _| {
             let may_hash = [HASHING, DELAYED].contains(&&*exchange.kind);
             name == ALTERNATE
                 || may_hash && OF_HASHING.contains(&name)
                 || exchange.kind == DELAYED && name == DELAYED_TYPE
         }),
-        Definition::Policy(policy) => names(&policy.definition, |name| {
-            OF_POLICIES.contains(&name) || is_rule_key(name)
+        Definition::Policy(policy) => names(&policy.definition, |name, value| {
+            OF_POLICIES.contains(&name) || is_rule_key(name) || is_the_store(name, value)
         }),
         Definition::Parameter { parameter, .. } if parameter.component == vhosts::COMPONENT => {
             Vec::new()
@@ -72,13 +75,20 @@ pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
     }
 }
 
+/// Whether it asks for the store that every queue gets. Imports bring others.
+fn is_the_store(key: &str, value: &Value) -> bool {
+    key == "queue-version" && *value == QUEUE_VERSION
+}
+
 /// The names in a field table that are not spared.
-fn names(entries: &[u8], is_spared: impl Fn(&str) -> bool) -> Vec<String> {
+fn names(entries: &[u8], is_spared: impl Fn(&str, &Value) -> bool) -> Vec<String> {
     let Value::Object(fields) = arguments::to_json(entries) else {
         return Vec::new();
     };
-    let names = fields.into_iter().map(|(name, _)| name);
-    names.filter(|name| !is_spared(name)).collect()
+    let named = fields
+        .into_iter()
+        .filter(|(name, value)| !is_spared(name, value));
+    named.map(|(name, _)| name).collect()
 }
 
 /// The header that tells who has put a definition what of it has no effect; none if all has. Names are divided by commas, and percent-encoded where they need it.

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use warren_model::command::{ApplyTo, Policy};
 use warren_model::{Command, Definition};
-use warren_routing::{Effective, Pattern};
+use warren_routing::{Effective, Pattern, QUEUE_VERSION};
 
 /// The parameter component for operator policies in RabbitMQ's exports.
 pub(crate) const OPERATOR_COMPONENT: &str = "operator_policy";
@@ -55,6 +55,8 @@ enum Takes {
     Number(i64, i64),
     /// Any number from 1 to 1000.
     Factor,
+    /// The version of the store; in an export an earlier one, too.
+    QueueVersion,
     /// A text.
     Text,
     /// One of these texts.
@@ -102,7 +104,7 @@ const KEYS: [(&str, Takes, bool); 28] = [
         true,
     ),
     ("queue-mode", Takes::OneOf(&["default", "lazy"]), false),
-    ("queue-version", Takes::Number(1, 2), true),
+    ("queue-version", Takes::QueueVersion, true),
     ("consumer-timeout", from(0), true),
     ("consumer-disconnected-timeout", from(0), true),
     (
@@ -277,6 +279,10 @@ fn check_definition(
             Takes::Factor => (
                 value.as_f64().is_some_and(|n| (1.0..=1000.0).contains(&n)),
                 "a number from 1 to 1000".to_owned(),
+            ),
+            Takes::QueueVersion => (
+                *value == QUEUE_VERSION || origin == Origin::Export && *value == 1,
+                QUEUE_VERSION.to_string(),
             ),
             Takes::Text => (value.is_string(), "a text".to_owned()),
             Takes::OneOf(texts) => (

@@ -354,9 +354,11 @@ pub(crate) async fn put(
         server_named: false,
         arguments,
     };
-    let is_new = declare(&node, &access, &queue).await?;
     // Where it lives does not matter.
     let declared = queue.at(Place::Shard(ShardId(0)), node.own_session());
+    let table = node.metadata().table();
+    table.read().check_queue_version(&declared)?;
+    let is_new = declare(&node, &access, &queue).await?;
     let told = effects::told(&Definition::Queue(declared));
     Ok((put_status(!is_new), told))
 }

@@ -192,6 +192,19 @@ impl Table {
         queue_arguments::check_server_named(&self.with_default_type(declare).arguments)
     }
 
+    /// Whether a client may have a queue of this `x-queue-version`. Like [`Self::check_server_named`]
+    /// it is asked before a proposal: queues of version 1 are in logs and exports, and can be
+    /// declared again for as long as they are there.
+    ///
+    /// # Errors
+    /// 406 for a new queue of version 1, with which nothing else is wrong.
+    pub fn check_queue_version(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
+        match queue_arguments::check_version(declare) {
+            Err(refusal) if self.check_queue(declare) == Check::New => Err(refusal),
+            Err(_) | Ok(()) => Ok(()),
+        }
+    }
+
     /// The declaration names its type already, if it has to.
     pub(crate) fn try_queue(&self, declare: &DeclareQueue) -> Result<Check, Refusal> {
         let DeclareQueue {

@@ -65,7 +65,7 @@ pub use locator::Locator;
 pub use members::{NodeRecord, Placed};
 pub use pattern::{BadPattern, Pattern};
 pub use policy::Effective;
-pub use queue_arguments::{check_consumer, queue_types};
+pub use queue_arguments::{QUEUE_VERSION, QUORUM, check_consumer, queue_types};
 pub use record::BadTable;
 pub use route::{Publish, Route, RouteError, Target};
 pub use rules::{RuleSource, is_rule_argument, is_rule_key};

@@ -14,8 +14,14 @@ use warren_protocol::{Table, Value};
 pub(crate) const TYPE: &str = "x-queue-type";
 /// How many replicas a quorum queue is to have.
 const GROUP_SIZE: &str = "x-quorum-initial-group-size";
+/// The argument that chooses how a classic queue is stored.
+const VERSION: &str = "x-queue-version";
+/// The value of `x-queue-version`, and of the key `queue-version`, that names the store of today.
+/// There is no other here, nor in RabbitMQ 4.3.
+pub const QUEUE_VERSION: i64 = 2;
 pub(crate) const DEFAULT_TYPE: &str = "classic";
-pub(crate) const QUORUM: &str = "quorum";
+/// The name of the type of quorum queues.
+pub const QUORUM: &str = "quorum";
 
 /// The names of the types that queues can have.
 pub fn queue_types() -> impl Iterator<Item = &'static str> {
@@ -52,7 +58,7 @@ const TYPES: [QueueType; 2] = [
             "x-max-priority",
             "x-overflow",
             "x-queue-mode",
-            "x-queue-version",
+            VERSION,
             "x-single-active-consumer",
             TYPE,
             "x-queue-master-locator",
@@ -165,13 +171,29 @@ pub(crate) fn check_server_named(arguments: &[u8]) -> Result<(), Refusal> {
     )))
 }
 
+/// Refuses (406) a queue that asks for another store than the one there is.
+pub(crate) fn check_version(declare: &DeclareQueue) -> Result<(), Refusal> {
+    let table = Table::parse(&declare.arguments).ok();
+    let asked = table.and_then(|table| integer(&table.get(VERSION)?).ok());
+    match asked.filter(|version| *version != i128::from(QUEUE_VERSION)) {
+        Some(other) => Err(invalid(declare, VERSION, &unsupported_version(other))),
+        None => Ok(()),
+    }
+}
+
+fn unsupported_version(version: i128) -> Reason {
+    format!("\"unsupported queue version '{version}'\"")
+}
+
+fn invalid(declare: &DeclareQueue, argument: &str, reason: &str) -> Refusal {
+    let queue = text::queue(&declare.vhost, &declare.name);
+    Refusal::precondition_failed(format!("invalid arg '{argument}' for {queue}: {reason}"))
+}
+
 /// Checks the arguments of a queue that is to be created.
 pub(crate) fn check(declare: &DeclareQueue, level: Level) -> Result<(), Refusal> {
     let table = parse(&declare.arguments)?;
     let queue = text::queue(&declare.vhost, &declare.name);
-    let invalid = |argument: &str, reason: &str| {
-        Refusal::precondition_failed(format!("invalid arg '{argument}' for {queue}: {reason}"))
-    };
     if let Some(value) = table
         .get("x-dead-letter-exchange")
         .filter(|value| as_text(value).is_none())
@@ -183,11 +205,12 @@ pub(crate) fn check(declare: &DeclareQueue, level: Level) -> Result<(), Refusal>
     }
     let kind = match table.get(TYPE) {
         None => &TYPES[0],
-        Some(value) => named_type(&value).map_err(|reason| invalid(TYPE, &reason))?,
+        Some(value) => named_type(&value).map_err(|reason| invalid(declare, TYPE, &reason))?,
     };
     for argument in kind.known(level) {
         if let Some(value) = table.get(argument) {
-            check_value(argument, &value, table).map_err(|reason| invalid(argument, &reason))?;
+            check_value(argument, &value, table)
+                .map_err(|reason| invalid(declare, argument, &reason))?;
         }
     }
     let foreign = |key: &[u8]| {
@@ -267,9 +290,10 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
             _ => Ok(()),
         },
         "x-delivery-limit" => integer(value).map(drop),
-        "x-queue-version" => match not_negative(value)? {
+        // Logs and exports have queues of version 1: see `check_version`.
+        VERSION => match not_negative(value)? {
             1 | 2 => Ok(()),
-            other => Err(format!("\"unsupported queue version '{other}'\"")),
+            other => Err(unsupported_version(other)),
         },
         "x-dead-letter-routing-key" => {
             text_value(value)?;

@@ -196,7 +196,7 @@ def test_who_may_not(cluster, segment):
 
 def test_the_command_line_tells_what_it_would_do_and_what_has_no_effect(cluster, tmp_path):
     file = tmp_path / "d.json"
-    file.write_text(json.dumps({"vhosts": [{"name": "cli"}], "queues": [{"name": "q", "vhost": "cli", "durable": True, "arguments": {"x-queue-mood": "lazy", "x-queue-version": 2}}]}))
+    file.write_text(json.dumps({"vhosts": [{"name": "cli"}], "queues": [{"name": "q", "vhost": "cli", "durable": True, "arguments": {"x-queue-mood": "lazy", "x-queue-version": 1}}]}))
     try:
         planned = cluster.run("definitions", "import", str(file), "--dry-run").stdout
         assert "new 1 vhosts, 1 queues; what was there before is as it was" in planned and "queue 'q' in vhost 'cli': x-queue-mood, x-queue-version" in planned

@@ -50,7 +50,7 @@ async fn what_has_no_effect_is_told_to_who_declares_it() {
             policy(
                 json!({"target-group-size": 3, "max-length": 3, "queue-mode": "lazy", "queue-leader-locator": "balanced", "queue-version": 2}),
             ),
-            Some("queue-version"),
+            None,
         ),
         (
             "policies/%2F/a",
@@ -60,11 +60,16 @@ async fn what_has_no_effect_is_told_to_who_declares_it() {
         (
             "operator-policies/%2F/p",
             policy(json!({"expires": 3, "max-in-memory-length": 3, "queue-version": 2})),
-            Some("queue-version"),
+            None,
+        ),
+        (
+            "policies/%2F/of-streams",
+            policy(json!({"max-age": "1h"})),
+            Some("max-age"),
         ),
         (
             "queues/%2F/not-durable",
-            json!({"arguments": {"x-queue-mode": "lazy", "x-queue-leader-locator": "balanced"}}),
+            json!({"arguments": {"x-queue-mode": "lazy", "x-queue-version": 2, "x-queue-leader-locator": "balanced"}}),
             None,
         ),
     ] {

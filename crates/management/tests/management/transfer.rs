@@ -436,7 +436,7 @@ async fn a_dry_run_checks_everything_and_changes_nothing() {
     let api = ready().await;
     let definitions = json!({
         "vhosts": [{"name": "v"}],
-        "queues": [{"name": "q", "vhost": "v", "durable": true, "auto_delete": false, "arguments": {"x-max-length": 3, "x-queue-mode": "lazy", "x-queue-version": 2, "mine": 1}}],
+        "queues": [{"name": "q", "vhost": "v", "durable": true, "auto_delete": false, "arguments": {"x-max-length": 3, "x-queue-mode": "lazy", "x-queue-version": 1, "mine": 1}}],
         "bindings": [{"source": "amq.direct", "vhost": "v", "destination": "q", "destination_type": "queue", "routing_key": "k", "arguments": {}}],
     });
     let before = api.get("routing/digest").await;
@@ -543,6 +543,22 @@ async fn operator_policies_of_3_13_may_have_mirrors() {
         reason.contains("'ha-mode'"),
         "nobody makes new ones: {reason}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn version_1_of_the_store_comes_by_import_alone() {
+    let api = ready().await;
+    let queue =
+        json!({"name": "old", "vhost": "/", "durable": true, "arguments": {"x-queue-version": 1}});
+    let policy =
+        json!({"name": "old", "vhost": "/", "pattern": ".*", "definition": {"queue-version": 1}});
+    let definitions = json!({"queues": [queue], "policies": [policy]});
+    assert_eq!(import(&api, "definitions", &definitions).await.0, 204);
+    assert_eq!(api.put("queues/%2F/old", queue.clone()).await, 204);
+    let reason = api.refused("queues/%2F/new", queue).await;
+    assert!(reason.contains("unsupported queue version '1'"), "{reason}");
+    let reason = api.refused("policies/%2F/new", policy).await;
+    assert_eq!(reason, "queue-version must be 2, not 1");
 }
 
 #[tokio::test(flavor = "multi_thread")]

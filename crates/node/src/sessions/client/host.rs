@@ -140,7 +140,8 @@ impl Host for Client {
             let table = self.node.metadata().table().read();
             table.check_server_named(command).and_then(|()| {
                 self.permissions
-                    .check_queue(&table, &self.user, &self.vhost, command)
+                    .check_queue(&table, &self.user, &self.vhost, command)?;
+                table.check_queue_version(command)
             })
         };
         if let Err(refusal) = may {
