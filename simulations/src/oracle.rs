@@ -325,6 +325,13 @@ impl Oracle {
         self.state().nodes[node].faulted >= since
     }
 
+    /// Whether a shard may have lost its majority since then, while the cluster had its own.
+    pub(crate) fn may_have_stranded_since(&self, since: Duration) -> bool {
+        let state = self.state();
+        let faulted = state.nodes.iter().filter(|node| node.faulted >= since);
+        state.nodes.len() > 3 && faulted.count() >= 2
+    }
+
     /// Judges what had to wait for what comes after it.
     pub(crate) fn judge_suspicions(&self) {
         let now = self.now();

@@ -1,4 +1,4 @@
-"""A30 as near as Warren comes to it: a durable queue that nobody can serve, in a cluster that goes on.
+"""A30: a durable queue that nobody can serve, in a cluster that goes on.
 
 No durable queue has a single home. But of five nodes, two of a queue's three can be down while the others agree on everything else.
 """
@@ -11,12 +11,13 @@ from amqp import Connection
 from helpers import missing
 from own import own_cluster
 from replicated import bodies, fill
-from targets import eventually
 
 pytestmark = pytest.mark.slow
 
-#: A request waits 10 s for a leader, since most shards without one are electing it.
-REFUSED_S = 13
+#: Far less than the 10 s that a request waits for a leader who may yet come.
+AT_ONCE_S = 3
+#: A publish waits for those 10 s.
+NACKED_S = 13
 
 
 def homes(cluster, queue):
@@ -25,62 +26,73 @@ def homes(cluster, queue):
     return [cluster.number_of(name) for name in sorted(listed["members"], key=lambda name: name != listed["leader"])]
 
 
+def declare_on(cluster, channel, nodes, prefix, arguments=None):
+    """A new queue that has replicas on these nodes, and is led by one of them."""
+    for number in range(200):
+        queue = f"{prefix}{number}"
+        channel.queue_declare(queue, arguments=arguments)
+        there = homes(cluster, queue)
+        if there[0] in nodes and set(nodes) <= set(there):
+            return queue
+    raise AssertionError(f"no queue came to {nodes}")
+
+
 def test_a30_most_replicas_of_a_queue_are_down(tmp_path):
     with own_cluster(tmp_path / "cluster", 5) as cluster:
         cluster.settle()
         setup = Connection(cluster.amqp(1)).channel()
         setup.confirm_select()
-        quorum = {"x-queue-type": "quorum"}
-        setup.queue_declare("kept", arguments=quorum)
+        setup.queue_declare("kept")
         down = homes(cluster, "kept")[:2]
-        for number in range(200):
-            deleted = f"deleted{number}"
-            setup.queue_declare(deleted, arguments=quorum)
-            if set(down) <= set(homes(cluster, deleted)):
-                break
-        for queue in ("kept", deleted):
+        deleted = declare_on(cluster, setup, down, "deleted")
+        quorum = declare_on(cluster, setup, down, "quorum", {"x-queue-type": "quorum"})
+        for queue in ("kept", deleted, quorum):
             fill(setup, queue, 1, 100)
-        here = next(node for node in cluster.all() if node not in down)
+        here = next(node for node in cluster.all() if node not in homes(cluster, "kept"))
 
         def channel():
-            return Connection(cluster.amqp(here), timeout=REFUSED_S).channel()
+            return Connection(cluster.amqp(here), timeout=NACKED_S).channel()
 
-        consumer = channel()
-        consumer.qos(1)
-        consumer.consume("kept")
-        held = consumer.deliveries(1)[0]
+        def holding(queue):
+            consumer = channel()
+            consumer.qos(1)
+            return consumer, consumer.consume(queue), consumer.deliveries(1)
+
+        cancelled, tag, held = holding("kept")
+        waiting, _, got = holding(quorum)
         cluster.kill(*down)
-        eventually(lambda: sum(member["up"] for member in cluster.view(here)["members"]) == 3, 10, "two nodes are down")
+        assert cancelled.wait("basic.cancel", timeout=NACKED_S).consumer_tag == tag
 
         ch = channel()
         ch.exchange_declare("x1", "direct")
         ch.queue_bind("kept", "x1", "k")
         assert "kept" in {queue["name"] for queue in cluster.api(here).get("queues", "/")}
         different = channel()
-        different.send("queue.declare", queue="kept", durable=True, arguments={**quorum, "x-max-length": 1})
+        different.send("queue.declare", queue="kept", durable=True, arguments={"x-max-length": 1})
         different.expect_close(406, "queue.declare")
-        asked = [(channel(), "queue.declare", {"passive": True}), (channel(), "queue.declare", {"durable": True, "arguments": quorum})]
-        asked += [(channel(), method, {}) for method in ("basic.consume", "basic.get")]
-        publisher, deleter, started = channel(), channel(), time.monotonic()
-        for asker, method, arguments in asked:
-            asker.send(method, queue="kept", **arguments)
-        deleter.send("queue.delete", queue=deleted)
+        publisher = channel()
         publisher.confirm_select()
         numbers = [publisher.publish(exchange, key, b"refused", mandatory=True) for exchange, key in (("", "kept"), ("x1", "k"))]
-        assert set(publisher.confirms(numbers, timeout=REFUSED_S).values()) == {"nack"}
-        for asker, method, _ in asked:
-            assert "home node of the durable queue is down" in asker.expect_close(404, method).text
-        deleter.wait("queue.delete-ok")
-        assert time.monotonic() - started < REFUSED_S
+        asked = [("queue.declare", {"passive": True}), ("queue.declare", {"durable": True}), ("basic.consume", {}), ("basic.get", {})]
+        for method, arguments in asked:
+            asker = channel()
+            asker.send(method, queue="kept", **arguments)
+            assert "home node of the durable queue is down" in asker.expect_close(404, method, timeout=AT_ONCE_S).text
+        ch.queue_delete(deleted)
+        assert set(publisher.confirms(numbers, timeout=NACKED_S).values()) == {"nack"}
 
         cluster.start(*down)
-        # The consumer has waited for its queue.
-        got = [held]
         while len(got) < 100:
-            consumer.ack(got[-1].delivery_tag)
-            got += consumer.deliveries(1)
+            waiting.ack(got[-1].delivery_tag)
+            got += waiting.deliveries(1)
         assert [event.body for event in got] == bodies(1, 100)
+        # What the cancelled consumer held is its own still.
+        cancelled.ack(held[0].delivery_tag)
+        cancelled.qos(0)
+        cancelled.consume("kept")
+        assert [event.body for event in held + cancelled.deliveries(99)] == bodies(1, 100)
         for node in cluster.all():
             there = Connection(cluster.amqp(node)).channel()
-            assert there.exists("kept").message_count == 0
+            counted = there.exists("kept")
+            assert (counted.message_count, counted.consumer_count) == (0, 1)
             assert missing(there, deleted), f"{deleted} is back on node {node}"

@@ -234,6 +234,11 @@ impl Session {
         self.login_verdict
     }
 
+    /// Whether the client understands that the server cancels a consumer.
+    pub fn hears_of_cancels(&self) -> bool {
+        self.core.consumer_cancel_notify
+    }
+
     /// Open channels.
     pub fn channel_count(&self) -> usize {
         self.channels.len()

@@ -54,6 +54,7 @@ async fn live(worker: &mut Worker, mut consumer: Client, queue: String) -> Resul
         prefetch,
         held: BTreeMap::new(),
         is_unsure: false,
+        is_stranded: false,
     };
     let mut other = None;
     let until = began + Duration::from_millis(worker.below(20_000) as u64 + 2_000);
@@ -79,6 +80,8 @@ struct Life {
     held: BTreeMap<u64, MessageId>,
     /// A purge or a deletion may be made yet, whenever that is.
     is_unsure: bool,
+    /// The consumer was cancelled, and most of the queue's replicas may have been down.
+    is_stranded: bool,
 }
 
 impl Life {
@@ -90,7 +93,7 @@ impl Life {
     /// The consumer's node need not have been waited for, or has gone on without it.
     fn is_excused(&self) -> bool {
         let node = self.consumer.node();
-        self.oracle.was_faulted_since(node, self.began)
+        self.is_stranded || self.oracle.was_faulted_since(node, self.began)
     }
 
     /// Does one thing, through the other connection if need be.
@@ -263,6 +266,7 @@ impl Life {
                 Ok(true)
             }
             Some(Event::Cancelled) => {
+                self.is_stranded = self.oracle.may_have_stranded_since(self.began);
                 let what = format!(
                     "the consumer of queue '{}' was told that it is no more",
                     self.queue

@@ -41,6 +41,28 @@ impl Node {
         })
     }
 
+    /// Whether a shard has lost its leader, and can have no other until a node is back, while the
+    /// cluster goes on.
+    ///
+    /// A placement says where replicas are to be, not where they are. So nothing is said of a shard
+    /// whose leader is in reach: it may have a majority elsewhere.
+    pub(crate) fn is_stranded(&self, shard: ShardId) -> bool {
+        let linked = self.linked();
+        let is_in_reach = |node: NodeId| node == self.id() || linked.contains(&node);
+        if (self.leaders.get(shard)).is_some_and(|leader| is_in_reach(leader.node)) {
+            return false;
+        }
+        let table = self.metadata().table().read();
+        let most_are_there = |nodes: &[NodeId]| {
+            let is_up = |node: NodeId| table.node(node).is_some_and(|known| known.up);
+            let there = nodes.iter().filter(|n| is_up(**n) || is_in_reach(**n));
+            2 * there.count() > nodes.len()
+        };
+        let all: Vec<NodeId> = table.nodes().map(|known| known.id).collect();
+        let placed = table.placement(shard);
+        most_are_there(&all) && placed.is_some_and(|placed| !most_are_there(&placed.replicas))
+    }
+
     /// The owners of queues and shards by `table`, which the caller has locked for reading.
     pub fn ownership(&self, table: &Table) -> Ownership {
         let owners = self.owners(table);

@@ -83,6 +83,9 @@ pub(super) async fn timeout(trial: &Trial, worker: &mut Worker) -> Outcome {
             Some(Event::Delivered(_)) => deadline.answered = Some(oracle.now()),
             Some(Event::Confirmed(_, false)) => return client.close().await,
             Some(Event::Confirmed(_, true) | Event::Returned(_)) => {}
+            Some(Event::Cancelled) if oracle.may_have_stranded_since(since) => {
+                return client.close().await;
+            }
             Some(Event::Cancelled) => break,
             None => trial.judge(deadline.had_not_come(EVENT, oracle.now())),
         }

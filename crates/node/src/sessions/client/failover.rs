@@ -3,10 +3,11 @@
 use super::{ATTACHMENT_SHIFT, Asked, Attachment, Client, Repeats, Then};
 use crate::node::COMMAND_DEADLINE;
 use crate::wire::{Age, Ask};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 use warren_model::command::Place;
 use warren_model::{Level, NodeId, ShardId};
+use warren_routing::QUORUM;
 use warren_session::Session;
 
 impl Client {
@@ -33,6 +34,7 @@ impl Client {
         self.detach(session, |a| {
             a.shard().is_none() && a.address.is_some_and(|address| address.node == node)
         });
+        self.cancel_stranded(session);
     }
 
     /// A shard has a leader, a new one or over a new link: it is sent what has no outcome yet, and consumers are attached there with what they hold.
@@ -154,6 +156,40 @@ impl Client {
             }
         };
         self.detach(session, is_lost);
+        self.cancel_stranded(session);
+    }
+
+    /// Cancels the consumers of classic queues that nobody can serve until a node is back, as
+    /// RabbitMQ does when a queue's node is down. Those of quorum queues wait, as they do there.
+    fn cancel_stranded(&mut self, session: &mut Session) {
+        if !session.hears_of_cancels() {
+            return;
+        }
+        let is_stranded = |a: &Attachment| {
+            // Nothing is delivered to one that is cut off. One that does not acknowledge stays
+            // while the shard has yet to hear of what it was given: its client would leave.
+            let is_owed = |shard| a.settles_itself && self.publisher.has_in_flight(shard);
+            a.is_cut_off && (a.shard()).is_some_and(|s| self.node.is_stranded(s) && !is_owed(s))
+        };
+        let can_do_without = |a: &Attachment| {
+            let table = self.node.metadata().table().read();
+            // An auto-delete queue would go with its consumer, and its messages too.
+            (table.queue_by_id(a.queue.id)).is_some_and(|q| q.kind != QUORUM && !q.auto_delete)
+        };
+        let stranded: BTreeSet<u32> = (self.attachments.iter())
+            .filter(|(_, a)| a.consumes && is_stranded(a) && can_do_without(a))
+            .map(|(consumer, _)| *consumer)
+            .filter(|consumer| !self.is_pending(*consumer))
+            .collect();
+        if stranded.is_empty() {
+            return;
+        }
+        let mut held = self.held_by(session, |consumer| stranded.contains(&consumer));
+        for consumer in stranded {
+            session.leave_back(consumer, u32::MAX, self);
+            let holds = held.remove(&consumer).unwrap_or_default();
+            self.cancel_for_failover(session, consumer, holds);
+        }
     }
 
     pub(super) fn detach(&mut self, session: &mut Session, lost: impl Fn(&Attachment) -> bool) {

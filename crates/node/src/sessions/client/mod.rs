@@ -112,7 +112,7 @@ struct Asked {
 }
 
 impl Asked {
-    /// Whether the session refuses it when nobody answers in time. A consumer that comes back waits for as long as its queue is there.
+    /// Whether the session refuses it when nobody answers in time. What attaches a consumer again is asked until its queue answers or goes.
     fn must_be_answered(&self) -> bool {
         self.ask.must_be_answered() && !matches!(self.then, Then::Reattached(_))
     }

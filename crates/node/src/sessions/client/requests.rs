@@ -510,7 +510,9 @@ impl Client {
             .read()
             .queue_by_id(asked.queue.id)
             .is_none();
-        if !gone && Instant::now() < asked.until {
+        let is_in_vain = asked.must_be_answered()
+            && matches!(asked.queue.place, Place::Shard(shard) if self.node.is_stranded(shard));
+        if !gone && !is_in_vain && Instant::now() < asked.until {
             return self.ask_owner(id, asked);
         }
         if let Then::Reattached(consumer) = asked.then {
@@ -523,7 +525,7 @@ impl Client {
             if gone {
                 return self.cancelled(session, consumer);
             }
-            // A consumer whose queue exists is never given up: its owner comes back or is replaced.
+            // Its queue is there, so the owner comes back or is replaced.
             return self.ask_owner(
                 id,
                 Asked {

@@ -344,4 +344,9 @@ impl Publisher {
         let to = self.to_shards.get(&shard);
         to.is_some_and(|to| to.in_flight.contains_key(&number))
     }
+
+    /// Whether any batch for a shard has no outcome yet.
+    pub(crate) fn has_in_flight(&self, shard: ShardId) -> bool {
+        (self.to_shards.get(&shard)).is_some_and(|to| !to.in_flight.is_empty())
+    }
 }
