@@ -102,6 +102,8 @@ struct Seen {
     killed: Option<Duration>,
     paused: bool,
     routes: bool,
+    /// Since its process began.
+    has_routed: bool,
     epoch: u64,
     /// The table's index when it was last looked at.
     index: Option<u64>,
@@ -452,12 +454,16 @@ impl Oracle {
             let verdict = {
                 let mut state = self.state();
                 let State { moves, nodes, .. } = &mut *state;
-                let faulted = |since| nodes.iter().filter(move |seen| seen.faulted >= since);
+                // One that has lost its data has no vote until the others have taken it in.
+                let is_starting = |seen: &Seen| seen.starts > 0 && !seen.has_routed;
+                let absent = |since| {
+                    (nodes.iter()).filter(move |seen| seen.faulted >= since || is_starting(seen))
+                };
                 moves.check(now, shard, seen, |leader, since| {
                     let place = running.iter().find(|(_, node)| node.id() == leader);
                     let led = place.is_some_and(|(node, _)| nodes[*node].faulted < since);
                     // Without a majority nobody leads for long.
-                    !led || faulted(since.saturating_sub(GIVING_UP)).count() > 1
+                    !led || absent(since.saturating_sub(GIVING_UP)).count() > 1
                 })
             };
             self.judge(Moves::NAME, verdict);
@@ -495,6 +501,7 @@ impl Oracle {
                 }
                 state.disturbed = now;
             }
+            seen.has_routed |= routes;
             (seen.routes, seen.epoch, seen.index) = (routes, table.epoch(), Some(table.index()));
             if moved {
                 verdicts.push((Digests::NAME, state.digests.seen(&name, &table)));
