@@ -41,11 +41,29 @@ def test_what_only_classic_queues_know(nodes, target, argument):
     nodes.channel(2).queue_declare("q2", arguments={argument: value})
 
 
-def test_version_1_of_the_store_is_refused_by_name(nodes, target):
-    target.skip_on("rabbitmq", "it refuses that from 4.3 on")
-    text = refusal(nodes, 406, arguments={"x-queue-version": 1})
-    assert "invalid arg 'x-queue-version'" in text and "unsupported queue version '1'" in text, text
+@pytest.mark.parametrize(
+    ("argument", "value", "reason"),
+    [
+        ("x-queue-version", 1, "unsupported queue version '1'"),
+        ("x-queue-mode", "lazzy", "unsupported queue mode 'lazzy'"),
+        ("x-queue-master-locator", "nearest", "invalid_queue_locator_arg"),
+    ],
+    ids=["version", "mode", "locator"],
+)
+def test_a_value_that_nothing_obeys_is_refused_by_name(nodes, target, argument, value, reason):
+    target.skip_on("rabbitmq", "each of its versions accepts some of them")
+    text = refusal(nodes, 406, arguments={argument: value})
+    assert f"invalid arg '{argument}'" in text and reason in text, text
     assert nodes.api(2).get("queues", nodes.vhost) == []
+
+
+@pytest.mark.parametrize("argument", ["x-stream-filter", "x-stream-match-unfiltered"])
+def test_a_consumer_cannot_filter_as_on_a_stream(nodes, target, argument):
+    target.skip_on("rabbitmq", "3.10.8 does not know them")
+    ch = nodes.channel(1)
+    ch.queue_declare("q1")
+    ch.send("basic.consume", queue="q1", arguments={argument: True})
+    assert f"invalid arg '{argument}'" in ch.expect_close(406, "basic.consume").text
 
 
 @pytest.mark.parametrize(("argument", "value"), [("x-quorum-initial-group-size", 3), ("x-delivery-limit", 5), ("x-dead-letter-strategy", "at-least-once")])

@@ -356,8 +356,9 @@ pub(crate) async fn put(
     };
     // Where it lives does not matter.
     let declared = queue.at(Place::Shard(ShardId(0)), node.own_session());
-    let table = node.metadata().table();
-    table.read().check_queue_version(&declared)?;
+    let command = Command::DeclareQueue(declared.clone());
+    node.access().check_change(&access.name, &command)?;
+    node.metadata().table().read().check_obeyed(&declared)?;
     let is_new = declare(&node, &access, &queue).await?;
     let told = effects::told(&Definition::Queue(declared));
     Ok((put_status(!is_new), told))

@@ -192,14 +192,14 @@ impl Table {
         queue_arguments::check_server_named(&self.with_default_type(declare).arguments)
     }
 
-    /// Whether a client may have a queue of this `x-queue-version`. Like [`Self::check_server_named`]
-    /// it is asked before a proposal: queues of version 1 are in logs and exports, and can be
-    /// declared again for as long as they are there.
+    /// Whether a new queue would do what its arguments say. Like [`Self::check_server_named`] it is
+    /// asked before a proposal: logs and exports have queues with such values as
+    /// `x-queue-version: 1`, which can be declared again for as long as they are there.
     ///
     /// # Errors
-    /// 406 for a new queue of version 1, with which nothing else is wrong.
-    pub fn check_queue_version(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
-        match queue_arguments::check_version(declare) {
+    /// 406 for a new queue with a value that nothing obeys, if nothing else is wrong with it.
+    pub fn check_obeyed(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
+        match queue_arguments::check_obeyed(declare) {
             Err(refusal) if self.check_queue(declare) == Check::New => Err(refusal),
             Err(_) | Ok(()) => Ok(()),
         }

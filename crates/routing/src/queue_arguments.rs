@@ -171,14 +171,43 @@ pub(crate) fn check_server_named(arguments: &[u8]) -> Result<(), Refusal> {
     )))
 }
 
-/// Refuses (406) a queue that asks for another store than the one there is.
-pub(crate) fn check_version(declare: &DeclareQueue) -> Result<(), Refusal> {
-    let table = Table::parse(&declare.arguments).ok();
-    let asked = table.and_then(|table| integer(&table.get(VERSION)?).ok());
-    match asked.filter(|version| *version != i128::from(QUEUE_VERSION)) {
-        Some(other) => Err(invalid(declare, VERSION, &unsupported_version(other))),
-        None => Ok(()),
+/// Refuses (406) values that nothing obeys, and that [`check`] must let pass since logs have them.
+pub(crate) fn check_obeyed(declare: &DeclareQueue) -> Result<(), Refusal> {
+    let table = parse(&declare.arguments)?;
+    for argument in [VERSION, "x-queue-mode", "x-queue-master-locator"] {
+        if let Some(value) = table.get(argument) {
+            obeyed(argument, &value).map_err(|reason| invalid(declare, argument, &reason))?;
+        }
     }
+    Ok(())
+}
+
+fn obeyed(argument: &str, value: &Value<'_>) -> Result<(), Reason> {
+    match argument {
+        VERSION => match integer(value)? {
+            version if version == i128::from(QUEUE_VERSION) => Ok(()),
+            other => Err(unsupported_version(other)),
+        },
+        "x-queue-mode" => match text_value(value)? {
+            b"default" | b"lazy" => Ok(()),
+            other => {
+                let other = String::from_utf8_lossy(other);
+                Err(format!("\"unsupported queue mode '{other}'\""))
+            }
+        },
+        _ => check_locator(value),
+    }
+}
+
+fn check_locator(value: &Value<'_>) -> Result<(), Reason> {
+    let known = [
+        "client-local",
+        "balanced",
+        "random",
+        "least-leaders",
+        "min-masters",
+    ];
+    one_of(value, &known, "invalid_queue_locator_arg")
 }
 
 fn unsupported_version(version: i128) -> Reason {
@@ -290,7 +319,7 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
             _ => Ok(()),
         },
         "x-delivery-limit" => integer(value).map(drop),
-        // Logs and exports have queues of version 1: see `check_version`.
+        // Logs and exports have queues of version 1: see `check_obeyed`.
         VERSION => match not_negative(value)? {
             1 | 2 => Ok(()),
             other => Err(unsupported_version(other)),
@@ -312,17 +341,7 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
             &["drop-head", "reject-publish", "reject-publish-dlx"],
             "invalid_overflow",
         ),
-        "x-queue-leader-locator" => one_of(
-            value,
-            &[
-                "client-local",
-                "balanced",
-                "random",
-                "least-leaders",
-                "min-masters",
-            ],
-            "invalid_queue_locator_arg",
-        ),
+        "x-queue-leader-locator" => check_locator(value),
         "x-single-active-consumer" => {
             if matches!(value, Value::Bool(_)) {
                 Ok(())
@@ -379,6 +398,12 @@ pub fn check_consumer(vhost: &str, queue: &str, arguments: &[u8]) -> Result<(), 
     if table.get("x-stream-offset").is_some() {
         let reason = "only streams have offsets, and there are none";
         return Err(invalid("x-stream-offset", reason));
+    }
+    for argument in ["x-stream-filter", "x-stream-match-unfiltered"] {
+        if table.get(argument).is_some() {
+            let reason = "only streams have filters, and there are none";
+            return Err(invalid(argument, reason));
+        }
     }
     Ok(())
 }

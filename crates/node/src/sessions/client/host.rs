@@ -141,7 +141,7 @@ impl Host for Client {
             table.check_server_named(command).and_then(|()| {
                 self.permissions
                     .check_queue(&table, &self.user, &self.vhost, command)?;
-                table.check_queue_version(command)
+                table.check_obeyed(command)
             })
         };
         if let Err(refusal) = may {
