@@ -242,6 +242,13 @@ def test_a26_values_beyond_the_limits(nodes, target, field, value, limit):
             assert word in closed.text, closed
 
 
+def test_a26_a_server_without_limits_takes_any_values(tmp_path):
+    with own_cluster(tmp_path / "cluster", size=1, limits={"channel_max": 0, "frame_max": 0}) as cluster:
+        for channel_max, frame_max in ((0, 0), (65535, 131073), (2048, 1 << 24)):
+            with Connection(cluster.amqp(1), channel_max=channel_max, frame_max=frame_max) as connection:
+                assert connection.channel().queue_declare("q1").queue == "q1"
+
+
 def too_many_channels(connection, number, limit):
     """One channel more than were agreed on ends the connection."""
     connection.send(number, "channel.open")
@@ -270,6 +277,19 @@ def test_a26_channels_are_counted_and_their_numbers_are_free(nodes):
     connection.send(65535, "queue.declare", queue="q1", durable=True)
     assert connection.wait(65535, "queue.declare-ok").queue == "q1"
     too_many_channels(connection, 2046, 2047)
+
+
+def test_a20_a_frame_may_be_larger_by_its_own_eight_bytes(nodes):
+    """Some clients take frame_max for the size of the payload."""
+    connection = nodes.connect(2, frame_max=4096)
+    ch = connection.channel()
+    ch.queue_declare("q1")
+    ch.confirm_select()
+    connection.frame_max += 8
+    assert ch.routed("", "q1", b"x" * 4096)
+    connection.frame_max += 1
+    ch.publish("", "q1", b"x" * 4097)
+    connection.expect_close(501)
 
 
 @pytest.mark.parametrize("frame_max", [4096, 131072])
