@@ -3,7 +3,6 @@
 No durable queue has a single home. But of five nodes, two of a queue's three can be down while the others agree on everything else.
 """
 
-import time
 
 import pytest
 
@@ -16,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 #: Far less than the 10 s that a request waits for a leader who may yet come.
 AT_ONCE_S = 3
-#: A publish waits for those 10 s.
+#: Nodes are marked down after 3 s, and a publish waits 5 s for a leader.
 NACKED_S = 13
 
 
@@ -46,6 +45,7 @@ def test_a30_most_replicas_of_a_queue_are_down(tmp_path):
         down = homes(cluster, "kept")[:2]
         deleted = declare_on(cluster, setup, down, "deleted")
         quorum = declare_on(cluster, setup, down, "quorum", {"x-queue-type": "quorum"})
+        empty = declare_on(cluster, setup, down, "empty")
         for queue in ("kept", deleted, quorum):
             fill(setup, queue, 1, 100)
         here = next(node for node in cluster.all() if node not in homes(cluster, "kept"))
@@ -60,8 +60,11 @@ def test_a30_most_replicas_of_a_queue_are_down(tmp_path):
 
         cancelled, tag, held = holding("kept")
         waiting, _, got = holding(quorum)
+        given = channel()
+        given_tag = given.consume(empty, no_ack=True)
         cluster.kill(*down)
         assert cancelled.wait("basic.cancel", timeout=NACKED_S).consumer_tag == tag
+        assert given.wait("basic.cancel", timeout=NACKED_S).consumer_tag == given_tag
 
         ch = channel()
         ch.exchange_declare("x1", "direct")

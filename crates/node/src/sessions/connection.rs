@@ -234,6 +234,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             if let Some(why) = self.client.give_up().or_else(|| self.wastes_memory()) {
                 self.session.force_close(&why, &mut self.client);
+            } else if found.timer {
+                // Batches that were given up hold no consumer back any more.
+                self.client.cancel_stranded(&mut self.session);
             }
             self.client.pass_outcomes_on(&mut self.session);
             self.session.flush_confirms();

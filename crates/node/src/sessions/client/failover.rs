@@ -161,7 +161,7 @@ impl Client {
 
     /// Cancels the consumers of classic queues that nobody can serve until a node is back, as
     /// RabbitMQ does when a queue's node is down. Those of quorum queues wait, as they do there.
-    fn cancel_stranded(&mut self, session: &mut Session) {
+    pub(crate) fn cancel_stranded(&mut self, session: &mut Session) {
         if !session.hears_of_cancels() {
             return;
         }
