@@ -368,7 +368,8 @@ pub enum Answer {
     },
     /// The queue is not with this node (any more): resolve its owner anew.
     NotHere,
-    /// A consumer is attached again, and does not hold these positions, though it says so.
+    /// A consumer is attached again, and does not hold these positions, though it says so. It comes
+    /// a second time if the consumer has claimed more in vain; earlier releases pass that over.
     Attached {
         lost: Vec<u64>,
     },

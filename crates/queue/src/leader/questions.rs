@@ -215,6 +215,7 @@ impl Served {
         match &question.ask {
             Ask::Count => Answered::Now(self.counted()),
             Ask::Ages { consumer, ages } => {
+                self.queue.weigh_claims(id(consumer), ages, around);
                 self.queue.backdate(id(consumer), ages, around.now_ms());
                 Answered::Already
             }
@@ -298,7 +299,21 @@ impl Served {
             attached.unwrap_or_else(|_| self.refusal(403, "in exclusive use")),
         );
         around.outbox().events(consumer.session)[at] = ToSession::Answer { id, answer };
+        if holds.is_some() && self.queue.has_claims() {
+            self.reattaches.insert(consumer, id);
+        }
         Answered::Already
+    }
+
+    /// Answers once more those who have claimed messages in vain.
+    pub(super) fn close_claims(&mut self, around: &mut Surroundings<'_>) {
+        let reattaches = std::mem::take(&mut self.reattaches);
+        for (consumer, lost) in self.queue.close_claims() {
+            if let Some(&id) = reattaches.get(&consumer) {
+                let answer = Answer::Attached { lost };
+                around.outbox().answer(consumer.session, id, answer);
+            }
+        }
     }
 
     fn get(&mut self, id: ConsumerId, no_ack: bool, around: &mut Surroundings<'_>) -> Answer {

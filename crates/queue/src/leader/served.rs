@@ -24,6 +24,8 @@ pub(super) struct Served {
     pub(super) waiting: Vec<(Duration, Question)>,
     /// Of consumers that are about to be attached.
     pub(super) terms: BTreeMap<ConsumerId, Terms>,
+    /// While claims are open: the question by which each consumer was attached again.
+    pub(super) reattaches: BTreeMap<ConsumerId, u64>,
     /// The question of each getter that was answered last.
     pub(super) last_gets: BTreeMap<ConsumerId, u64>,
     /// This leader was asked for its messages.
@@ -63,6 +65,7 @@ impl Served {
             deletions: 0,
             waiting: Vec::new(),
             terms: BTreeMap::new(),
+            reattaches: BTreeMap::new(),
             last_gets: BTreeMap::new(),
             is_asked_for: false,
             unused: Unused::new(

@@ -165,7 +165,10 @@ impl Leader {
             (true, true) => Service::Full,
         };
         let now_ms = turn.now.wall_ms;
-        self.with(id, turn, |served, _| {
+        self.with(id, turn, |served, around| {
+            if service != Service::Suspended {
+                served.close_claims(around);
+            }
             served.queue.set_service(service);
             served
                 .unused

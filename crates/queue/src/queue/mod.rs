@@ -11,6 +11,7 @@
 //! for a message that waits in its place.
 
 mod arriving;
+mod claims;
 mod consumers;
 mod context;
 mod counting;
@@ -41,6 +42,7 @@ use crate::index::FIRST;
 use crate::mark::Mark;
 use crate::marks::Marks;
 use crate::numbers::{Counts, Flow};
+use claims::Claims;
 use consumers::Consumers;
 use counting::Counting;
 use dying::Dead;
@@ -103,6 +105,7 @@ pub(crate) struct Queue {
     consumers: Consumers,
     unacked: u64,
     unacked_bytes: u64,
+    claims: Claims,
     /// Of messages that are ready, held or delayed.
     marks: Marks,
     /// End of the delay, and position.

@@ -28,6 +28,9 @@ impl Queue {
                 let is_claimed = self.replicated.is_some() && self.claim(holder, position, context);
                 is_claimed.then(|| self.unhold(holder, position))?
             });
+            // Nor must it matter that a consumer which had it earlier has come back first.
+            let ends = !matches!(settlement, Settlement::Requeue | Settlement::Fail);
+            let holding = holding.or_else(|| ends.then(|| self.unhold_claimed(position))?);
             let Some(holding) = holding else { continue };
             settled += 1;
             match settlement {
@@ -237,7 +240,7 @@ impl Queue {
                 && let Some(consumer) = self.consumers.get_mut(holder)
             {
                 consumer.holdings.insert(holding);
-            } else if !self.claim(holder, position, context) {
+            } else if !self.lay_claim((id, holder, terms), position, context) {
                 lost.push(position);
             }
         }

@@ -119,9 +119,11 @@ impl Client {
     }
 
     fn state_holds(&mut self, consumer: u32, ages: Vec<Age>) {
-        let Some(attachment) = self.attachments.get(&consumer) else {
+        let Some(attachment) = self.attachments.get_mut(&consumer) else {
             return;
         };
+        self.last_own_request += 1;
+        attachment.reattached_by = self.last_own_request;
         let ask = Ask::Reattach {
             consumer,
             subscription: attachment.consumes.then_some(attachment.subscription),
@@ -130,7 +132,6 @@ impl Client {
         let queue = attachment.queue;
         self.asked
             .retain(|_, a| !matches!(a.ask, Ask::Reattach { consumer: c, .. } if c == consumer));
-        self.last_own_request += 1;
         self.ask(
             0,
             self.last_own_request,
@@ -143,6 +144,15 @@ impl Client {
             && let Some(address) = self.node.owner_of(queue)
         {
             self.tell(address, queue.id, Ask::Ages { consumer, ages });
+        }
+    }
+
+    /// A leader says which messages a consumer does not hold, of those that it named in a request.
+    pub(super) fn claimed_in_vain(&self, session: &mut Session, request: u64, lost: &[u64]) {
+        let mut attachments = self.attachments.iter();
+        if let Some((consumer, attachment)) = attachments.find(|(_, a)| a.reattached_by == request)
+        {
+            attachment.lose(session, *consumer, lost);
         }
     }
 

@@ -351,6 +351,7 @@ impl Host for Client {
                     settles_itself,
                     ends_after_term: ends_with_leader.then_some(0),
                     is_cut_off: false,
+                    reattached_by: 0,
                     got: (0, 0),
                 };
                 self.attachments.insert(consumer, attachment);
@@ -405,6 +406,7 @@ impl Host for Client {
                     settles_itself: false,
                     ends_after_term: None,
                     is_cut_off: false,
+                    reattached_by: 0,
                     got: (0, 0),
                 });
                 let takes = no_ack && matches!(queue.place, Place::Shard(_));

@@ -85,11 +85,20 @@ struct Attachment {
     ends_after_term: Option<u64>,
     /// Of a replicated queue: the link to its leader broke, and no leader has announced itself since.
     is_cut_off: bool,
+    /// The request by which it was last attached again. A leader may add to its answer.
+    reattached_by: u64,
     /// Of a getter: the request that was last answered with a message, and that one's position.
     got: (u64, u64),
 }
 
 impl Attachment {
+    /// Its consumer does not hold the messages at these positions of the queue.
+    fn lose(&self, session: &mut Session, consumer: u32, positions: &[u64]) {
+        let count = self.count << ATTACHMENT_SHIFT;
+        let lost: Vec<u64> = positions.iter().map(|position| position | count).collect();
+        session.lost(consumer, &lost);
+    }
+
     fn shard(&self) -> Option<ShardId> {
         match self.queue.place {
             Place::Shard(shard) => Some(shard),
@@ -392,12 +401,9 @@ impl Client {
             return;
         };
         attachment.consumes = false;
-        let (queue, count) = (attachment.queue, attachment.count << ATTACHMENT_SHIFT);
+        let queue = attachment.queue;
         tracing::warn!(session = %self.id, user = self.user, timeout_ms, "a consumer did not acknowledge in time, and is cancelled");
-        session.lost(
-            consumer,
-            &positions.iter().map(|p| p | count).collect::<Vec<_>>(),
-        );
+        attachment.lose(session, consumer, positions);
         if matches!(queue.place, Place::Shard(_)) {
             // The word may be an earlier leader's, and the consumer attached to the next by now.
             self.attach_anew(session, consumer);

@@ -123,6 +123,8 @@ impl Client {
         let Some(mut asked) = self.asked.remove(&id) else {
             if let Answer::Got { deliveries, .. } = answer {
                 self.give_back_unwanted(id, &deliveries);
+            } else if let Answer::Attached { lost } = answer {
+                self.claimed_in_vain(session, id, &lost);
             }
             return;
         };
@@ -149,10 +151,7 @@ impl Client {
                 if let Answer::Attached { lost } = answer
                     && !lost.is_empty()
                 {
-                    let count = attachment.count << ATTACHMENT_SHIFT;
-                    let lost: Vec<u64> =
-                        lost.into_iter().map(|position| position | count).collect();
-                    session.lost(consumer, &lost);
+                    attachment.lose(session, consumer, &lost);
                 }
             }
             (

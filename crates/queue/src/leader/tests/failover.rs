@@ -1,7 +1,7 @@
 //! A shard leader's promises about batches, consumers and deletions when leaders change.
 
 use super::rig::{NODE, QUEUE, Rig, SESSION};
-use crate::calls::{Answer, Ask};
+use crate::calls::{Age, Answer, Ask};
 use crate::entry::{Op, Reader};
 use crate::leader::{Leader, Purpose};
 use crate::testing::plain;
@@ -282,4 +282,50 @@ fn a_purge_that_may_be_meant_for_an_earlier_term_takes_nothing() {
     rig.gathered();
     assert_eq!(rig.ready(), [1, 2]);
     assert!(matches!(rig.ask(Ask::Purge), Some(Answer::Counted(2))));
+}
+
+/// Consumers 1 and 2 claim the same message, and 2 got it last.
+#[test]
+fn of_two_claims_the_later_delivery_counts_in_any_order() {
+    for (first, second) in [(1, 2), (2, 1)] {
+        for (first_aged, second_aged) in [(1, 2), (2, 1)] {
+            let mut rig = with_messages(1);
+            rig.pass(10_000);
+            rig.elect();
+            for consumer in [first, second] {
+                assert_eq!(rig.reattach(consumer, None, &[1]), Vec::<u64>::new());
+            }
+            for consumer in [first_aged, second_aged] {
+                let held_ms = if consumer == 1 { 7000 } else { 2000 };
+                let ages = vec![Age {
+                    position: 1,
+                    held_ms,
+                }];
+                rig.ask(Ask::Ages { consumer, ages });
+            }
+            rig.answers.clear();
+            rig.gathered();
+            assert!(matches!(&rig.answers[..], [Answer::Attached { lost }] if *lost == [1]));
+            rig.consume(3, 0, 0);
+            rig.release(1);
+            assert_eq!(rig.delivered(), [], "{first}, {first_aged}");
+            assert_eq!(rig.reattach(1, None, &[1]), [1], "it is too late");
+            rig.release(2);
+            assert_eq!(rig.delivered(), [(3, 1)]);
+        }
+    }
+}
+
+#[test]
+fn an_acknowledgement_counts_though_an_earlier_holder_has_claimed_the_message() {
+    let mut rig = with_messages(1);
+    rig.consume(2, 0, 0);
+    let got = rig.got.remove(0);
+    rig.elect();
+    rig.reattach(1, None, &[1]);
+    rig.settle(&got, Settlement::Accept);
+    rig.gathered();
+    rig.consume(3, 0, 0);
+    rig.release(1);
+    assert_eq!(rig.delivered(), []);
 }
