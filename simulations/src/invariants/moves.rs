@@ -1,6 +1,7 @@
 //! The ring moves no more than it must: a shard's leader that has no fault keeps the shard, unless that goes to the leader that it should have, or gets other replicas.
 //! A leader that hands over to one that fails just then, or is too slow, has given up its term, and
-//! any replica may be elected.
+//! any replica may be elected. So it is when a replica comes back that has been away since the
+//! election: it may have stood in that itself, and its higher vote ends the leader's term.
 //!
 //! Fed with what all nodes without a fault agree on, so that one that has not heard of a change yet shows none.
 
@@ -10,6 +11,9 @@ use warren_model::NodeId;
 
 /// A preference or placement of so long ago may still be followed: shards move a few at a time.
 const FOLLOWED: Duration = Duration::from_secs(12);
+
+/// A replica answers its leader within this time after its fault.
+const ANSWERING: Duration = Duration::from_secs(1);
 
 /// The known state of the shards.
 #[derive(Debug, Default)]
@@ -37,6 +41,8 @@ struct Known {
     replicas: Vec<NodeId>,
     /// When it last got other replicas.
     placed: Option<Duration>,
+    /// The replicas that have had faults ever since the leader's election.
+    away: Vec<NodeId>,
 }
 
 impl Moves {
@@ -75,9 +81,17 @@ impl Moves {
             known.preferred.insert(node, now);
         }
         let before = known.leader.replace((leader, now));
-        let Some((before, last)) = before.filter(|(before, _)| *before != leader) else {
+        let Some((before, last)) = before else {
             return Ok(());
         };
+        let is_away = |node: &NodeId| had_fault(*node, last.saturating_sub(ANSWERING));
+        known.away.retain(is_away);
+        if before == leader {
+            return Ok(());
+        }
+        let is_outvoted = known.away.iter().any(|node| !had_fault(*node, now));
+        let followers = known.replicas.iter().filter(|node| **node != leader);
+        known.away = followers.copied().filter(is_away).collect();
         let is_followed = |at: &Duration| *at + FOLLOWED >= now;
         // It may be marked down by now, so that another is preferred.
         let failed_as_next =
@@ -87,6 +101,7 @@ impl Moves {
             // Faults can hold up a change of replicas for any time.
             || !known.replicas.contains(&before)
             || had_fault(before, last)
+            || is_outvoted
             || (preferred != Some(before) && self.slow_until >= Some(last))
             || known.preferred.iter().any(failed_as_next);
         if may_move {
@@ -136,6 +151,24 @@ mod tests {
             moves.disks_are_slow(at(slow_s));
             moves.check(at(1), 0, seen(A, preferred), sound).unwrap();
             let moved = moves.check(at(2), 0, seen(B, preferred), sound);
+            assert_eq!(moved.is_ok(), is_excused);
+        }
+    }
+
+    #[test]
+    fn only_a_replica_that_was_away_since_the_election_may_depose_the_leader() {
+        for (faults_s, is_excused) in [(vec![2..=7], true), (vec![2..=3, 7..=7], false)] {
+            let mut moves = Moves::default();
+            let mut check = |s: u64, leader| {
+                let begun = faults_s.iter().rfind(|fault| *fault.start() <= s);
+                let had_fault =
+                    |node, since| node == A && begun.is_some_and(|f| at(*f.end()) >= since);
+                moves.check(at(s), 0, seen(leader, leader), had_fault)
+            };
+            check(1, A).unwrap();
+            (2..=7).for_each(|s| check(s, B).unwrap());
+            let is_back = |node, since| node == A && since <= at(7);
+            let moved = moves.check(at(8), 0, seen(C, B), is_back);
             assert_eq!(moved.is_ok(), is_excused);
         }
     }
