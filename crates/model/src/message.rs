@@ -94,6 +94,14 @@ impl<'a> Message<'a> {
     }
 }
 
+/// Brings the heads of records into the processor's cache, each given as its block and offset.
+/// Whoever works through records one by one would wait for memory at each; here the waits overlap.
+#[inline]
+pub fn preload<'a>(records: impl Iterator<Item = (&'a [u8], u32)>) {
+    let first_bytes = records.filter_map(|(block, offset)| block.get(offset as usize));
+    std::hint::black_box(first_bytes.fold(0, |all, byte| all ^ byte));
+}
+
 /// The bytes by which a record's head is long, their length included.
 #[inline]
 pub fn extension(record: &[u8]) -> &[u8] {

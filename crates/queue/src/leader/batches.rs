@@ -9,6 +9,7 @@ use crate::calls::{Batch, Item, Settled, ShardBatch, ToSession};
 use crate::queue::{Admission, Change};
 use crate::refusals::Refused;
 use std::collections::{BTreeMap, BTreeSet};
+use warren_model::message::preload;
 use warren_model::{
     ConsumerId, Incarnation, Level, NodeId, QueueId, SessionId, Settlement, planted,
 };
@@ -59,6 +60,7 @@ impl Leader {
     /// Publishes to queues that are not replicated.
     pub fn publish(&mut self, batch: &Batch, turn: &mut Turn<'_>) {
         let (mut refused, mut reached) = (Vec::new(), Vec::new());
+        preload((batch.items.iter()).map(|item| (&batch.block[..], item.offset)));
         for (id, run) in runs(&batch.items) {
             if !self.open(id, turn) {
                 refused.extend(run.map(|(n, _)| n));

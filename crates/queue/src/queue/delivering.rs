@@ -140,6 +140,7 @@ impl Queue {
             && let Some(index) = self.consumers.next_able()
             && let Some(seen) = self.take_next(context)
         {
+            self.records.preload_behind(seen.position);
             self.deliver_taken(index, &seen, context);
         }
         // Leave for a message that is still on disk would only be given back.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::ops::Range;
+use warren_model::message::preload;
 
 /// A block is copied out of when the queue keeps less than one part in so many of it.
 const WASTE_FACTOR: usize = 4;
@@ -20,6 +21,8 @@ const CHUNK_MAX: usize = 4096;
 const CHUNKS_MAX: usize = 16_384;
 /// Empty chunks in the middle that are never worth clearing away.
 const EMPTY_MIN: usize = 64;
+/// Records that are preloaded together: about as many as a core can wait for at once.
+const PRELOADED: usize = 16;
 
 /// A message's record, where it lies.
 #[derive(Clone, Copy, Debug)]
@@ -198,6 +201,18 @@ impl Records {
             len: slot.len,
             arrived_ms: slot.arrived_ms,
         })
+    }
+
+    /// The records behind this one are wanted next. Called for each, it preloads them in groups.
+    #[inline]
+    pub(super) fn preload_behind(&mut self, position: u64) {
+        if position.is_multiple_of(PRELOADED as u64)
+            && let Some(at) = self.find(position)
+        {
+            let chunk = &self.chunks[at];
+            let next = &chunk.slots[(position - chunk.first) as usize + 1..];
+            preload((next.iter().take(PRELOADED)).map(|slot| (&chunk.block[..], slot.offset)));
+        }
     }
 
     /// Where the first chunk with records begins behind a position.

@@ -37,7 +37,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use transactions::Transactions;
 use warren_model::command::Place;
-use warren_model::message::Message;
+use warren_model::message::{Message, preload};
 use warren_model::{
     ConsumerId, NodeId, QueueRef, SessionId, Settlement, ShardId, Subscription, Terms,
 };
@@ -315,6 +315,10 @@ impl Client {
     pub(crate) fn deliveries(&mut self, session: &mut Session, deliveries: &Deliveries) {
         let mut attached: Option<(u32, u64, bool)> = None;
         let term = deliveries.term;
+        preload(deliveries.items.iter().filter_map(|item| {
+            let block = deliveries.blocks.get(item.block as usize)?;
+            Some((&block[..], item.offset))
+        }));
         for item in &deliveries.items {
             if attached.is_none_or(|(consumer, ..)| consumer != item.consumer) {
                 let Some(attachment) = self
