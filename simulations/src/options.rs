@@ -31,6 +31,10 @@ const LOST_NODES: u64 = 7_500_000;
 const LONG_KILLS: Range<u64> = 7_600_000..7_700_000;
 /// Seeds from this one on are about shards with five voters, and short as well.
 pub const VOTERS: u64 = 8_000_000;
+/// Seeds from this one on are about reads that find nothing. No fresh seed is drawn from here on.
+const MISSED_READS: u64 = 9_000_000;
+/// Seeds from this one on have very many shards, which makes them dear.
+const MANY_SHARDS: u64 = 10_000_000;
 /// The first seeds of each sort lack the latest kinds of faults, and so go on meaning what they meant.
 const LATEST: u64 = 100;
 
@@ -143,6 +147,8 @@ impl Options {
     #[must_use]
     pub fn of(seed: u64, work: Option<Duration>) -> Self {
         let options = match seed {
+            MANY_SHARDS.. => Self::of_many_shards(seed, work),
+            MISSED_READS.. => Self::of_missed_reads(seed, work),
             VOTERS.. => Self::of_voters(seed, work),
             RULES.. => Self::of_rules(seed, work),
             BRIEF.. => Self::of_brief(seed, work),
@@ -433,6 +439,23 @@ impl Options {
         };
         options.strike_apart(Kind::Split);
         options
+    }
+
+    /// A run whose nodes do not find entries of the metadata that they are to apply.
+    fn of_missed_reads(seed: u64, work: Option<Duration>) -> Self {
+        let mut options = Self::of_metadata(seed, Some(work.unwrap_or(Duration::from_secs(14))));
+        options.strike_apart(Kind::MissedRead);
+        options
+    }
+
+    /// A run without faults whose nodes lead more shards than the 128 operations that tokio lets a
+    /// task do in a turn: one task sends the heartbeats of all.
+    fn of_many_shards(seed: u64, work: Option<Duration>) -> Self {
+        Self {
+            shards: 450,
+            think: Duration::from_millis(300),
+            ..Self::bench(seed, work.unwrap_or(Duration::from_secs(3)))
+        }
     }
 
     /// The run's faults are of one kind, one at a time, and long.

@@ -19,7 +19,11 @@ use tokio::task::coop::unconstrained;
 /// Polls a future for the first time, whatever the task has done before. If it is pending, there is
 /// something to wait for, and somebody must.
 pub(crate) fn begin<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
-    pin!(unconstrained(future)).poll(&mut Context::from_waker(Waker::noop()))
+    let context = &mut Context::from_waker(Waker::noop());
+    if warren_model::planted!(BudgetCounted) {
+        return pin!(future).poll(context);
+    }
+    pin!(unconstrained(future)).poll(context)
 }
 
 /// A line of calls, each of which begins when the one before it is done: within [`Self::call`], as

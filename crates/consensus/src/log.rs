@@ -256,7 +256,8 @@ impl Log {
     /// itself would pass over those that are missing, and count them as applied.
     fn read_committed(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(from, until, APPLY_BYTES_MAX)?;
-        if entries.first().map(|first| first.log_id.index) == Some(from) {
+        let first = entries.first().map(|first| first.log_id.index);
+        if first == Some(from) || planted!(MissingPassedOver) {
             return Ok(entries);
         }
         Err(io::Error::other(StorageError::Corrupt {

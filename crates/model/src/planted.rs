@@ -84,6 +84,8 @@ bugs! {
     HeartbeatsBehindDisk "heartbeats-behind-disk" "a follower answers a heartbeat only after its syncs",
     GateOnSentEntries "gate-on-sent-entries" "a former leader stores its own entry without its payload when another leader sends it back",
     LostNodesNotAwaited "lost-nodes-not-awaited" "the messages of a consumer whose node is lost are ready at once",
+    BudgetCounted "budget-counted" "a task that has used up tokio's budget takes openraft's queue for full",
+    MissingPassedOver "missing-passed-over" "committed entries that a read does not find count as applied",
     RollbackIgnored "rollback-ignored" "publishes that were rolled back go with the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",
 }

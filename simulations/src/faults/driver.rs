@@ -15,6 +15,8 @@ const LOSS: f64 = 0.05;
 const AFTERMATH: Duration = Duration::from_secs(1);
 /// Log entries that rot at once, at most.
 const ROTTEN: u64 = 20;
+/// The metadata's number in a node's log store.
+const METADATA_GROUP: u64 = 0;
 
 /// Strikes faults and undoes them.
 pub(crate) struct Driver {
@@ -144,6 +146,7 @@ impl Driver {
             Kind::Jump => cluster.order(node, Order::Jump(fault.leap())),
             Kind::OlderDisk => cluster.copy_disk(node),
             Kind::FailingSync => cluster.disk(node).fail_syncs(1),
+            Kind::MissedRead => cluster.disk(node).miss_read(Some(METADATA_GROUP)),
             Kind::SlowDisk | Kind::FullDisk => self.set_disk(node, cluster),
             Kind::SlowDisks => self.set_disks(cluster),
             Kind::Garble => self.set_packets(node, cluster),
@@ -182,6 +185,11 @@ impl Driver {
             Kind::FailingSync => {
                 cluster.disk(node).fail_syncs(0);
                 self.crash(node, true, sim, cluster, oracle);
+                self.start(node, sim, cluster);
+            }
+            Kind::MissedRead => {
+                cluster.disk(node).miss_read(None);
+                self.crash(node, false, sim, cluster, oracle);
                 self.start(node, sim, cluster);
             }
             Kind::FullDisk => {
@@ -319,6 +327,7 @@ impl Driver {
                 | Kind::Garble
                 | Kind::SlowDisk
                 | Kind::FailingSync
+                | Kind::MissedRead
                 | Kind::FullDisk
                 | Kind::Wipe
                 | Kind::Join

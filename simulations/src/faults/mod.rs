@@ -82,11 +82,13 @@ pub enum Kind {
     /// elected one of them, that one changes places with the other: it overwrites what the former
     /// leader has proposed last, and the other may be elected and send it back.
     Split,
+    /// A read of a node's metadata log finds nothing; at the end the node is started again.
+    MissedRead,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::PowerLoss,
         Self::Kill,
         Self::PowerLossOfAll,
@@ -111,6 +113,7 @@ impl Kind {
         Self::SlowDisks,
         Self::OlderDisk,
         Self::Split,
+        Self::MissedRead,
     ];
 
     /// Its name, for people.
@@ -141,6 +144,7 @@ impl Kind {
             Self::SlowDisks => "slow-disks",
             Self::OlderDisk => "older-disk",
             Self::Split => "split",
+            Self::MissedRead => "missed-read",
         }
     }
 
@@ -153,6 +157,7 @@ impl Kind {
             | Self::Pause
             | Self::SlowDisk
             | Self::FailingSync
+            | Self::MissedRead
             | Self::FullDisk
             | Self::Jump
             | Self::Upgrade
@@ -192,6 +197,7 @@ impl Kind {
             | Self::Garble
             | Self::SlowDisk
             | Self::FailingSync
+            | Self::MissedRead
             | Self::FullDisk
             | Self::Join
             | Self::Move
@@ -214,6 +220,7 @@ impl Kind {
                 | Self::SlowDisks
                 | Self::OlderDisk
                 | Self::Split
+                | Self::MissedRead
         )
     }
 
@@ -256,6 +263,7 @@ impl Fault {
             | Kind::Garble
             | Kind::SlowDisk
             | Kind::FailingSync
+            | Kind::MissedRead
             | Kind::FullDisk
             | Kind::Wipe
             | Kind::Leave
@@ -304,6 +312,7 @@ impl fmt::Display for Fault {
             | Kind::Garble
             | Kind::SlowDisk
             | Kind::FailingSync
+            | Kind::MissedRead
             | Kind::FullDisk
             | Kind::Wipe
             | Kind::Leave

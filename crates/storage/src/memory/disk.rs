@@ -45,6 +45,8 @@ pub(super) struct Platter {
     /// How many syncs fail from now on.
     pub(super) syncs_to_fail: u64,
     pub(super) capacity_bytes: Option<u64>,
+    /// The group whose next read finds nothing.
+    pub(super) read_to_miss: Option<u64>,
 }
 
 /// A log call that waits for its answer.

@@ -1,5 +1,5 @@
 //! The faults that a simulator may inject into a disk: power loss, failing syncs, a full or slow
-//! disk, flipped bits.
+//! disk, flipped bits, a read that finds nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +39,11 @@ impl Disk {
     /// The next so many syncs fail. The first stops the engine until the disk is opened again.
     pub fn fail_syncs(&self, count: u64) {
         self.platter.lock().syncs_to_fail = count;
+    }
+
+    /// The next read of this group's entries finds none, and no error; none: no group's does.
+    pub fn miss_read(&self, group: Option<u64>) {
+        self.platter.lock().read_to_miss = group;
     }
 
     /// The disk holds so many bytes from now on; none: any amount. A write beyond it stops the engine until the disk is opened again.

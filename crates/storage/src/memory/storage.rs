@@ -176,7 +176,11 @@ impl LogStore for Process {
         until: u64,
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, StorageError> {
-        self.platter()?
+        let mut platter = self.platter()?;
+        if platter.read_to_miss.take_if(|of| *of == group).is_some() {
+            return Ok(Vec::new());
+        }
+        platter
             .logs
             .read(group, from, until, bytes_max)
             .inspect_err(|error| self.damage.note(error))
