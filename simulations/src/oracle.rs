@@ -385,7 +385,9 @@ impl Oracle {
             state.nodes[node].routes = false;
             state.nodes[node].node.take()
         };
-        drop(last);
+        if let Some(last) = last {
+            self.look_at_terms(&last);
+        }
     }
 
     /// A node's process is about to be killed.
@@ -440,6 +442,9 @@ impl Oracle {
     pub(crate) fn look_at_shards(&self) {
         let now = self.now();
         let running = self.running();
+        for (_, node) in &running {
+            self.look_at_terms(node);
+        }
         let sound = running.iter().filter(|(node, _)| !self.is_faulted(*node));
         let mut views = sound.map(|(_, node)| shards_by(node));
         let Some(mut agreed) = views.next() else {
@@ -467,6 +472,22 @@ impl Oracle {
                 })
             };
             self.judge(Moves::NAME, verdict);
+        }
+    }
+
+    /// Notes in which shards a node follows no other.
+    fn look_at_terms(&self, node: &Node) {
+        let cluster = node
+            .metadata()
+            .table()
+            .read()
+            .cluster()
+            .map(|(_, shards)| shards);
+        let shards = (0..cluster.unwrap_or(0)).map(ShardId);
+        for status in shards.filter_map(|shard| node.shard_status(shard)) {
+            let is_own = status.leader.is_none_or(|leader| leader == node.id());
+            let own = is_own.then_some(status.term);
+            self.state().moves.saw_term(status.shard.0, node.id(), own);
         }
     }
 

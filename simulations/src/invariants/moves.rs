@@ -1,7 +1,7 @@
 //! The ring moves no more than it must: a shard's leader that has no fault keeps the shard, unless that goes to the leader that it should have, or gets other replicas.
 //! A leader that hands over to one that fails just then, or is too slow, has given up its term, and
-//! any replica may be elected. So it is when a replica comes back that has been away since the
-//! election: it may have stood in that itself, and its higher vote ends the leader's term.
+//! any replica may be elected. So it is when a replica comes back that went away in the middle of
+//! the election: its vote may be higher than the winner's, and end that one's term.
 //!
 //! Fed with what all nodes without a fault agree on, so that one that has not heard of a change yet shows none.
 
@@ -41,8 +41,10 @@ struct Known {
     replicas: Vec<NodeId>,
     /// When it last got other replicas.
     placed: Option<Duration>,
-    /// The replicas that have had faults ever since the leader's election.
-    away: Vec<NodeId>,
+    /// The terms of the replicas that followed no other node when they were last seen.
+    own_terms: BTreeMap<NodeId, u64>,
+    /// Those that had reached the leader's term at its election, and have had faults ever since.
+    rivals: Vec<NodeId>,
 }
 
 impl Moves {
@@ -53,6 +55,15 @@ impl Moves {
     pub(crate) fn given(&mut self, now: Duration, shard: u16, to: NodeId) {
         let known = self.shards.entry(shard).or_default();
         known.preferred.insert(to, now);
+    }
+
+    /// A replica is seen in a term of its own, or as a follower.
+    pub(crate) fn saw_term(&mut self, shard: u16, node: NodeId, own: Option<u64>) {
+        let terms = &mut self.shards.entry(shard).or_default().own_terms;
+        match own {
+            Some(term) => terms.insert(node, term),
+            None => terms.remove(&node),
+        };
     }
 
     pub(crate) fn disks_are_slow(&mut self, until: Duration) {
@@ -85,13 +96,16 @@ impl Moves {
             return Ok(());
         };
         let is_away = |node: &NodeId| had_fault(*node, last.saturating_sub(ANSWERING));
-        known.away.retain(is_away);
+        known.rivals.retain(is_away);
         if before == leader {
             return Ok(());
         }
-        let is_outvoted = known.away.iter().any(|node| !had_fault(*node, now));
-        let followers = known.replicas.iter().filter(|node| **node != leader);
-        known.away = followers.copied().filter(is_away).collect();
+        let had_rival = !known.rivals.is_empty();
+        let won = known.own_terms.get(&leader);
+        let level =
+            (known.own_terms.iter()).filter(|(_, term)| won.is_some_and(|won| *term >= won));
+        let others = level.map(|(node, _)| *node).filter(|node| *node != leader);
+        known.rivals = others.filter(is_away).collect();
         let is_followed = |at: &Duration| *at + FOLLOWED >= now;
         // It may be marked down by now, so that another is preferred.
         let failed_as_next =
@@ -101,7 +115,7 @@ impl Moves {
             // Faults can hold up a change of replicas for any time.
             || !known.replicas.contains(&before)
             || had_fault(before, last)
-            || is_outvoted
+            || had_rival
             || (preferred != Some(before) && self.slow_until >= Some(last))
             || known.preferred.iter().any(failed_as_next);
         if may_move {
@@ -156,20 +170,23 @@ mod tests {
     }
 
     #[test]
-    fn only_a_replica_that_was_away_since_the_election_may_depose_the_leader() {
-        for (faults_s, is_excused) in [(vec![2..=7], true), (vec![2..=3, 7..=7], false)] {
+    fn only_a_replica_that_left_during_the_election_may_depose_its_winner() {
+        for (term, away_s, is_excused) in [
+            (Some(5), 7, true),
+            (Some(4), 7, false),
+            (None, 7, false),
+            (Some(5), 3, false),
+        ] {
             let mut moves = Moves::default();
-            let mut check = |s: u64, leader| {
-                let begun = faults_s.iter().rfind(|fault| *fault.start() <= s);
-                let had_fault =
-                    |node, since| node == A && begun.is_some_and(|f| at(*f.end()) >= since);
-                moves.check(at(s), 0, seen(leader, leader), had_fault)
-            };
-            check(1, A).unwrap();
-            (2..=7).for_each(|s| check(s, B).unwrap());
-            let is_back = |node, since| node == A && since <= at(7);
-            let moved = moves.check(at(8), 0, seen(C, B), is_back);
-            assert_eq!(moved.is_ok(), is_excused);
+            let had_fault = |node, since| node == A && since < at(away_s);
+            moves.check(at(1), 0, seen(A, A), had_fault).unwrap();
+            moves.saw_term(0, A, term);
+            moves.saw_term(0, B, Some(5));
+            for s in 2..=7 {
+                moves.check(at(s), 0, seen(B, B), had_fault).unwrap();
+            }
+            let moved = moves.check(at(8), 0, seen(C, B), had_fault);
+            assert_eq!(moved.is_ok(), is_excused, "{term:?}, {away_s}");
         }
     }
 
