@@ -6,7 +6,7 @@
 
 use crate::invariants::{
     Breach, Calm, Declares, Digests, Exclusives, HashRing, Holds, Homes, Inspections, Levels,
-    Messages, Moves, Rules, SeenShard,
+    Messages, Moves, Role, Rules, SeenShard,
 };
 use crate::options::node_name;
 use crate::timeline::Timeline;
@@ -386,7 +386,7 @@ impl Oracle {
             state.nodes[node].node.take()
         };
         if let Some(last) = last {
-            self.look_at_terms(&last);
+            self.look_at_roles(&last);
         }
     }
 
@@ -443,7 +443,7 @@ impl Oracle {
         let now = self.now();
         let running = self.running();
         for (_, node) in &running {
-            self.look_at_terms(node);
+            self.look_at_roles(node);
         }
         let sound = running.iter().filter(|(node, _)| !self.is_faulted(*node));
         let mut views = sound.map(|(_, node)| shards_by(node));
@@ -475,8 +475,8 @@ impl Oracle {
         }
     }
 
-    /// Notes in which shards a node follows no other.
-    fn look_at_terms(&self, node: &Node) {
+    /// Looks at what a node takes itself for in each shard.
+    fn look_at_roles(&self, node: &Node) {
         let cluster = node
             .metadata()
             .table()
@@ -485,9 +485,12 @@ impl Oracle {
             .map(|(_, shards)| shards);
         let shards = (0..cluster.unwrap_or(0)).map(ShardId);
         for status in shards.filter_map(|shard| node.shard_status(shard)) {
-            let is_own = status.leader.is_none_or(|leader| leader == node.id());
-            let own = is_own.then_some(status.term);
-            self.state().moves.saw_term(status.shard.0, node.id(), own);
+            let role = match status.leader {
+                Some(leader) if leader == node.id() => Role::Leader(status.term),
+                Some(_) => Role::Follower,
+                None => Role::Leaderless(status.term),
+            };
+            self.state().moves.saw_role(status.shard.0, node.id(), role);
         }
     }
 

@@ -37,7 +37,7 @@ pub use levels::Levels;
 pub use memory::Memory;
 pub use messages::{Delivery, Messages};
 pub use moves::Moves;
-pub(crate) use moves::Seen as SeenShard;
+pub(crate) use moves::{Role, Seen as SeenShard};
 pub use no_ack_losses::Stake;
 pub use patterns::matches;
 pub use rules::Rules;

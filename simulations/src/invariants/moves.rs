@@ -5,7 +5,7 @@
 //!
 //! Fed with what all nodes without a fault agree on, so that one that has not heard of a change yet shows none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use warren_model::NodeId;
 
@@ -32,19 +32,47 @@ pub(crate) struct Seen {
     pub(crate) replicas: Vec<NodeId>,
 }
 
+/// What a replica takes itself for, and in which term.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Role {
+    Follower,
+    Leader(u64),
+    Leaderless(u64),
+}
+
+impl Role {
+    fn term(self) -> Option<u64> {
+        match self {
+            Self::Follower => None,
+            Self::Leader(term) | Self::Leaderless(term) => Some(term),
+        }
+    }
+
+    fn may_have_voted_in(self, term: u64) -> bool {
+        match self {
+            Self::Follower => false,
+            Self::Leader(own) => own >= term,
+            // A vote shows once it is synced, but may outlast a power loss before.
+            Self::Leaderless(own) => own + 1 >= term,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Known {
     /// The node that led it, and when that was last so.
     leader: Option<(NodeId, Duration)>,
+    /// The term that it was last seen to lead in.
+    term: Option<u64>,
     /// When each was last preferred.
     preferred: BTreeMap<NodeId, Duration>,
     replicas: Vec<NodeId>,
     /// When it last got other replicas.
     placed: Option<Duration>,
-    /// The terms of the replicas that followed no other node when they were last seen.
-    own_terms: BTreeMap<NodeId, u64>,
-    /// Those that had reached the leader's term at its election, and have had faults ever since.
-    rivals: Vec<NodeId>,
+    /// What each replica was last seen as.
+    roles: BTreeMap<NodeId, Role>,
+    /// Those that may have stood in the leader's election, and have had faults ever since.
+    rivals: BTreeSet<NodeId>,
 }
 
 impl Moves {
@@ -57,13 +85,10 @@ impl Moves {
         known.preferred.insert(to, now);
     }
 
-    /// A replica is seen in a term of its own, or as a follower.
-    pub(crate) fn saw_term(&mut self, shard: u16, node: NodeId, own: Option<u64>) {
-        let terms = &mut self.shards.entry(shard).or_default().own_terms;
-        match own {
-            Some(term) => terms.insert(node, term),
-            None => terms.remove(&node),
-        };
+    /// A replica is seen, with a fault or without.
+    pub(crate) fn saw_role(&mut self, shard: u16, node: NodeId, role: Role) {
+        let known = self.shards.entry(shard).or_default();
+        known.roles.insert(node, role);
     }
 
     pub(crate) fn disks_are_slow(&mut self, until: Duration) {
@@ -97,15 +122,21 @@ impl Moves {
         };
         let is_away = |node: &NodeId| had_fault(*node, last.saturating_sub(ANSWERING));
         known.rivals.retain(is_away);
+        let had_rival = !known.rivals.is_empty();
+        if before != leader {
+            known.rivals.clear();
+        }
+        // The same node may have been elected again.
+        let term = known.roles.get(&leader).and_then(|role| role.term());
+        if std::mem::replace(&mut known.term, term) != term || before != leader {
+            let may_outvote = |role: &Role| term.is_some_and(|term| role.may_have_voted_in(term));
+            let rivals = known.roles.iter().filter(|(_, role)| may_outvote(role));
+            let others = rivals.map(|(node, _)| *node).filter(|node| *node != leader);
+            known.rivals.extend(others.filter(is_away));
+        }
         if before == leader {
             return Ok(());
         }
-        let had_rival = !known.rivals.is_empty();
-        let won = known.own_terms.get(&leader);
-        let level =
-            (known.own_terms.iter()).filter(|(_, term)| won.is_some_and(|won| *term >= won));
-        let others = level.map(|(node, _)| *node).filter(|node| *node != leader);
-        known.rivals = others.filter(is_away).collect();
         let is_followed = |at: &Duration| *at + FOLLOWED >= now;
         // It may be marked down by now, so that another is preferred.
         let failed_as_next =
@@ -171,22 +202,26 @@ mod tests {
 
     #[test]
     fn only_a_replica_that_left_during_the_election_may_depose_its_winner() {
-        for (term, away_s, is_excused) in [
-            (Some(5), 7, true),
-            (Some(4), 7, false),
-            (None, 7, false),
-            (Some(5), 3, false),
+        for (former, role, away_s, is_excused) in [
+            (A, Role::Leaderless(4), 7, true),
+            (B, Role::Leaderless(4), 7, true),
+            (A, Role::Leaderless(3), 7, false),
+            (A, Role::Leader(4), 7, false),
+            (A, Role::Follower, 7, false),
+            (A, Role::Leaderless(4), 3, false),
         ] {
             let mut moves = Moves::default();
             let had_fault = |node, since| node == A && since < at(away_s);
-            moves.check(at(1), 0, seen(A, A), had_fault).unwrap();
-            moves.saw_term(0, A, term);
-            moves.saw_term(0, B, Some(5));
+            moves
+                .check(at(1), 0, seen(former, former), had_fault)
+                .unwrap();
+            moves.saw_role(0, A, role);
+            moves.saw_role(0, B, Role::Leader(5));
             for s in 2..=7 {
                 moves.check(at(s), 0, seen(B, B), had_fault).unwrap();
             }
             let moved = moves.check(at(8), 0, seen(C, B), had_fault);
-            assert_eq!(moved.is_ok(), is_excused, "{term:?}, {away_s}");
+            assert_eq!(moved.is_ok(), is_excused, "{role:?}, {away_s}");
         }
     }
 
