@@ -14,9 +14,10 @@
 //! - If one knows a later edition, this node takes part in nothing until its owner has done
 //!   something about it. The one that knows serves none of its requests, which may be on their way.
 //!
-//! Two cases are not noticed: a copy that lacks only the last half second before the node's end, as
-//! one that is written somewhere else with a delay may; and copies of a majority that serve and are
-//! started once more before any node with newer data is linked, whose editions are earlier then.
+//! Not noticed are: a copy that lacks only the last half second before the node's end, as one that
+//! is written somewhere else with a delay may; one whose only witness is away; and copies of a
+//! majority that serve and are started once more before any node with newer data is linked, whose
+//! editions are earlier then.
 //!
 //! Cost: small records and messages to each node twice a second while anything is written, nothing
 //! otherwise; a start waits for one message of each other node, or a tenth of a second where not
