@@ -18,13 +18,9 @@ use futures::FutureExt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 use warren_node::audit::{self, Who};
 use warren_node::{LoginOver, Node};
 use warren_routing::Table;
-
-/// How long a login may wait for its verdict. Clients wait longer for an answer.
-const LOGIN_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Tags that let a user use the API.
 const LET_IN: [&str; 4] = ["administrator", "monitoring", "policymaker", "management"];
@@ -220,8 +216,8 @@ fn login(request: &Request, user: Vec<u8>, password: Vec<u8>) -> Login {
     }
 }
 
-/// The node's verdict on the login; an error if it has no time for it.
-async fn verdict(node: &Arc<Node>, login: &Login) -> Result<Result<(), String>, Error> {
+/// The node's verdict on the login, however long that takes: it may be right.
+async fn verdict(node: &Arc<Node>, login: &Login) -> Result<(), String> {
     let mut verdict = pin!(node.access().authenticate(
         &login.user,
         &login.password,
@@ -229,22 +225,19 @@ async fn verdict(node: &Arc<Node>, login: &Login) -> Result<Result<(), String>, 
     ));
     // Most are known, and have it at once.
     if let Some(verdict) = verdict.as_mut().now_or_never() {
-        return Ok(verdict);
+        return verdict;
     }
-    let in_time = tokio::time::timeout(LOGIN_DEADLINE, verdict);
-    let verdict = match &login.place {
-        Some(place) => place.lend(in_time).await,
-        None => in_time.await,
-    };
-    let busy = "more logins wait to be checked than this node can check; try again later";
-    verdict.map_err(|_| Error::unavailable(busy))
+    match &login.place {
+        Some(place) => place.lend(verdict).await,
+        None => verdict.await,
+    }
 }
 
 async fn identify(node: &Arc<Node>, login: Login) -> Result<(Access, Login), Error> {
     let Login { user, peer, .. } = &login;
     // A refusal takes its time, in which the cluster may be founded.
     let is_founded = node.metadata().table().read().cluster().is_some();
-    let verdict = verdict(node, &login).await?;
+    let verdict = verdict(node, &login).await;
     if let Err(why) = verdict {
         node.access().count_login(LoginOver::Http, false);
         if !is_founded {

@@ -6,7 +6,7 @@
 //! so that its tools can read them. Invariants: nothing but the page is answered that has no right
 //! in the table of operations; a definition is read only from a table that shows everything that
 //! was answered before (else 503); the table is locked for at most [`CHUNK`] items at a time; every
-//! request ends within a deadline; a publish, get or purge takes the permissions of AMQP.
+//! request ends within a deadline from its login; a publish, get or purge takes the permissions of AMQP.
 //! Departs from RabbitMQ: counts and rates are asked of the queues' owners when listed. Whichever
 //! node is asked answers for the cluster; nodes that do not answer in time are left out.
 

@@ -1,4 +1,4 @@
-//! Which path goes where, and what stands before all of them: deadline, size limit, login and
+//! Which path goes where, and what stands before all of them: size limit, login, deadline,
 //! rights, a table that is current.
 
 use crate::bounds::{self, Bounds};
@@ -24,7 +24,7 @@ use std::time::Duration;
 use warren_node::Node;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// From the head of a request to the head of its answer.
+/// From the login of a request to the head of its answer.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(15);
 /// The same for exports and imports, which may be large.
 const DEFINITIONS_DEADLINE: Duration = Duration::from_secs(120);
@@ -43,12 +43,11 @@ pub fn router(node: Arc<Node>) -> Router {
             (bounds.clone(), import_max),
             bounds::body,
         ));
-    let quick = guarded(&node, own().merge(clients()), Needs::Nothing)
-        .merge(guarded(&node, shared, Needs::CurrentTable))
-        .route_layer(from_fn(columns::narrow))
-        .layer(from_fn_with_state(REQUEST_DEADLINE, deadline));
-    let exports = guarded(&node, exports, Needs::CurrentTable)
-        .layer(from_fn_with_state(DEFINITIONS_DEADLINE, deadline));
+    let quick = |routes, needs| guarded(&node, routes, needs, REQUEST_DEADLINE);
+    let quick = quick(own().merge(clients()), Needs::Nothing)
+        .merge(quick(shared, Needs::CurrentTable))
+        .route_layer(from_fn(columns::narrow));
+    let exports = guarded(&node, exports, Needs::CurrentTable, DEFINITIONS_DEADLINE);
     Router::new()
         .route("/", get(page::files::index))
         .route("/web/{*file}", get(page::files::file))
@@ -72,14 +71,22 @@ enum Needs {
     CurrentTable,
 }
 
-/// Routes behind their rights.
-fn guarded(node: &Arc<Node>, routes: Router<Arc<Node>>, needs: Needs) -> Router<Arc<Node>> {
+/// Routes behind their rights. The login is not part of their time: a right password gets in however
+/// long it has to wait.
+fn guarded(
+    node: &Arc<Node>,
+    routes: Router<Arc<Node>>,
+    needs: Needs,
+    within: Duration,
+) -> Router<Arc<Node>> {
     let routes = routes.route_layer(from_fn_with_state(node.clone(), rights::enter));
     let routes = match needs {
         Needs::Nothing => routes,
         Needs::CurrentTable => routes.route_layer(from_fn_with_state(node.clone(), current)),
     };
-    routes.route_layer(from_fn_with_state(node.clone(), rights::log_in))
+    routes
+        .route_layer(from_fn_with_state(within, deadline))
+        .route_layer(from_fn_with_state(node.clone(), rights::log_in))
 }
 
 /// Routes that tell of the node itself.

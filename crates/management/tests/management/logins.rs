@@ -3,6 +3,8 @@
 use crate::common::amqp::{Amqp, short};
 use crate::common::{Api, ready, ready_with};
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -76,7 +78,76 @@ async fn a_known_login_does_not_wait_behind_guesses_at_other_names() {
     let mut flood = std::pin::pin!(join_all((0..20).map(guess)));
     assert!(futures::poll!(&mut flood).is_pending());
     let known = access.authenticate(b"someone", b"right", peer);
-    assert_eq!(futures::FutureExt::now_or_never(known), Some(Ok(())));
+    assert_eq!(known.now_or_never(), Some(Ok(())));
+}
+
+/// The line is a quarter of a minute long, and the answer a second late.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_known_login_does_not_wait_behind_guesses_at_its_own_name() {
+    let api = guarded(5).await;
+    assert_eq!(status(&api, "someone", "right").await, 200);
+    let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
+    let guess = |n: u16| async move {
+        access
+            .authenticate(b"someone", &n.to_le_bytes(), peer)
+            .await
+    };
+    let elsewhere = || access.authenticate(b"someone", b"right", [192, 0, 2, 2].into());
+    assert_eq!(elsewhere().await, Ok(()));
+    let mut flood: FuturesUnordered<_> = (0..1000).map(guess).collect();
+    let begun = Instant::now();
+    let mut refused = 0;
+    let honest = async {
+        // By then all guesses are in line.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(elsewhere().now_or_never(), Some(Ok(())));
+        status(&api, "someone", "right").await
+    };
+    tokio::select! {
+        biased;
+        () = async { while flood.next().await.is_some() { refused += 1 } } => panic!("it came last"),
+        status = honest => assert_eq!(status, 200),
+    }
+    assert!(refused < 500, "{refused}");
+    assert!(
+        begun.elapsed() >= Duration::from_secs(1),
+        "it may be a guess"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_password_that_is_tried_again_and_again_makes_no_login_late() {
+    let api = guarded(5).await;
+    assert_eq!(status(&api, "someone", "right").await, 200);
+    let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
+    let again = |_| access.authenticate(b"someone", b"old", peer);
+    let mut flood = std::pin::pin!(join_all((0..20).map(again)));
+    assert!(futures::poll!(&mut flood).is_pending());
+    let known = access.authenticate(b"someone", b"right", peer);
+    assert_eq!(known.now_or_never(), Some(Ok(())));
+}
+
+#[tokio::test]
+async fn a_first_login_gets_in_however_long_the_guesses_before_it_take() {
+    let api = guarded(5).await;
+    let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
+    let guess = |n: u8| async move { access.authenticate(b"someone", &[n], peer).await };
+    // Its second guess gets the place, and keeps it while nobody polls it.
+    let mut flood = Box::pin(join_all((0..30).map(guess)));
+    assert!(futures::poll!(&mut flood).is_pending());
+    let time_passes = async {
+        tokio::time::pause();
+        tokio::time::sleep(Duration::from_secs(35)).await;
+        tokio::time::resume();
+        drop(flood);
+    };
+    let amqp = async {
+        // This client does not wait as long.
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        Amqp::open_as(&api.node, PEER, ["someone", "right"]).await
+    };
+    let (http, _, ()) = tokio::join!(status(&api, "someone", "right"), amqp, time_passes);
+    assert_eq!(http, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,26 +1,27 @@
 //! Logins: who may log in from where, with a password that is checked where that does not hold anybody up.
 //!
-//! Flow: [`crate::AccessControl::begin_login`] lets in a login that was right a moment ago;
-//! everybody else goes on to [`crate::AccessControl::check_login`], and waits for one of a few
-//! places where passwords are hashed, on threads of their own, so that logins take no more than a
-//! part of the machine.
+//! Flow: [`crate::AccessControl::begin_login`] lets in a login whose password this node has seen to
+//! be right; everybody else goes on to [`crate::AccessControl::check_login`], and waits for one of a
+//! few places where passwords are hashed, on threads of their own, so that logins take no more than
+//! a part of the machine.
 //! Invariants:
 //! - A right password gets in, whatever else came from its address or in its user's name. Nothing
-//!   is refused unseen.
+//!   is refused unseen. Once it is known, it waits in no line.
 //! - Guessing is slow: it takes turns at those places, behind everybody with fewer wrong logins of
 //!   late ([`crate::access::wrong_logins`]), and wrong passwords beyond so many a minute are
-//!   answered [`LATE`]. For a user with so many, the places are the only way in, also for logins
-//!   that are remembered: else a guesser who gets no answer at once could try the next. Guesses at
-//!   other names hold no remembered login up, even from its own address.
+//!   answered [`LATE`]. Where a user's password is being guessed at, the right one is late, too
+//!   ([`crate::access::guesses`]).
 //! - Neither what is answered nor when tells whether there is a user: where there is no password to
 //!   check, as much work is done for nothing.
-//! - Logins are remembered for a short time, since HTTP's basic authentication sends the password
-//!   with each request, and clients with a wrong one try again and again: not the password, but a
-//!   hash of user, password and stored hash under a key that this process has drawn, so that a
-//!   changed password or user is another login. Memory is bounded.
+//! - Logins are remembered, since HTTP's basic authentication sends the password with each request,
+//!   and clients with a wrong one try again and again: not the password, but a hash of user,
+//!   password and stored hash under a key that this process has drawn, so that a changed password
+//!   or user is another login. Memory is bounded: each user has one right login.
 
 use crate::access::AccessControl;
 use crate::access::credentials::{draw_salt, hash_in_vain, hash_password, verify_password};
+use crate::access::guesses::{Attempt, Guesses};
+use crate::access::remembered::Remembered;
 use crate::access::turns::Turns;
 use crate::access::wrong_logins::{Source, WrongLogins};
 use parking_lot::Mutex;
@@ -31,12 +32,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::{PasswordHashing, User};
 
-/// How long a login is remembered after it was last seen.
-const REMEMBERED: Duration = Duration::from_secs(60);
-const REMEMBERED_MAX: usize = 10_000;
 /// How much later a wrong login is answered when there were too many. Less than clients wait for an
 /// answer.
 const LATE: Duration = Duration::from_secs(1);
+/// Right logins of users who are gone are looked for when there are as many, or twice as many, and so on.
+const PRUNED_FROM: usize = 1024;
 /// Characters of an unknown user's name that the log shows.
 const NAME_SHOWN: usize = 255;
 
@@ -45,21 +45,19 @@ pub(crate) struct Logins {
     /// Places for password hashing.
     places: Arc<Turns>,
     key: [u8; 32],
-    right: Remembered,
+    /// By user, what [`Logins::entry`] makes of its right password.
+    right: Mutex<HashMap<String, [u8; 32]>>,
     wrong: Remembered,
     wrong_of_late: WrongLogins,
+    guesses: Guesses,
 }
-
-/// Logins, by what [`Logins::entry`] makes of them, and until when they are remembered.
-#[derive(Default)]
-struct Remembered(Mutex<HashMap<[u8; 32], Instant>>);
 
 /// The immediate outcome of a login.
 pub(crate) enum Begun {
     /// It is decided.
     Done(Result<(), String>),
     /// The password has to be checked with [`crate::AccessControl::check_login`].
-    Check(Check),
+    Check(Box<Check>),
 }
 
 /// A login that is to be checked.
@@ -69,6 +67,9 @@ pub(crate) struct Check {
     expected: Expected,
     entry: [u8; 32],
     source: Source,
+    attempt: Attempt,
+    /// The password is known to be right, and this is to be told only after so long.
+    pause: Option<Duration>,
 }
 
 /// The value that a password is compared with.
@@ -85,6 +86,14 @@ impl Expected {
         match self {
             Self::Hash(_, hash) => hash,
             Self::Nothing(_) => &[],
+        }
+    }
+
+    /// Whether the password is right, as far as that takes no time to tell.
+    fn is_plainly_right(&self, password: &[u8]) -> bool {
+        match self {
+            Self::Hash(PasswordHashing::Argon2id, _) | Self::Nothing(_) => false,
+            Self::Hash(hashing, hash) => verify_password(*hashing, hash, password),
         }
     }
 
@@ -115,36 +124,16 @@ impl Expected {
     }
 }
 
-impl Remembered {
-    /// Whether a login is remembered; it is for longer then.
-    fn has(&self, entry: &[u8; 32], now: Instant) -> bool {
-        let mut logins = self.0.lock();
-        let known = logins.get_mut(entry).filter(|until| now < **until);
-        known.map(|until| *until = now + REMEMBERED).is_some()
-    }
-
-    fn add(&self, entry: [u8; 32], now: Instant) {
-        let mut logins = self.0.lock();
-        if logins.len() >= REMEMBERED_MAX {
-            logins.retain(|_, until| now < *until);
-        }
-        if logins.len() >= REMEMBERED_MAX {
-            // A forgotten login is checked again.
-            logins.clear();
-        }
-        logins.insert(entry, now + REMEMBERED);
-    }
-}
-
 impl Logins {
     pub(crate) fn new(key: [u8; 32]) -> Self {
         let processors = std::thread::available_parallelism().map_or(1, |n| n.get());
         Self {
             places: Turns::new((processors / 2).max(1)),
             key,
-            right: Remembered::default(),
+            right: Mutex::default(),
             wrong: Remembered::default(),
             wrong_of_late: WrongLogins::default(),
+            guesses: Guesses::default(),
         }
     }
 
@@ -158,16 +147,20 @@ impl Logins {
     }
 
     /// The remembered verdict on a login.
-    fn known(&self, entry: &[u8; 32], now: Instant) -> Option<bool> {
-        if self.right.has(entry, now) {
+    fn known(&self, user: &str, entry: &[u8; 32], now: Instant) -> Option<bool> {
+        if self.right.lock().get(user) == Some(entry) {
             return Some(true);
         }
         self.wrong.has(entry, now).then_some(false)
     }
 
-    fn remember(&self, entry: [u8; 32], is_right: bool, now: Instant) {
-        let of_its_kind = if is_right { &self.right } else { &self.wrong };
-        of_its_kind.add(entry, now);
+    /// `is_user` tells whose logins are worth keeping.
+    fn remember_right(&self, user: String, entry: [u8; 32], is_user: impl Fn(&str) -> bool) {
+        let mut right = self.right.lock();
+        if right.len() >= PRUNED_FROM && right.len().is_power_of_two() {
+            right.retain(|user, _| is_user(user));
+        }
+        right.insert(user, entry);
     }
 }
 
@@ -193,7 +186,7 @@ impl AccessControl<'_> {
         if self.hashes_quickly()
             && !matches!(expected, Expected::Hash(PasswordHashing::Argon2id, _))
         {
-            let is_right = matches!(&expected, Expected::Hash(hashing, hash) if verify_password(*hashing, hash, password));
+            let is_right = expected.is_plainly_right(password);
             return Begun::Done(
                 is_right
                     .then_some(())
@@ -202,16 +195,24 @@ impl AccessControl<'_> {
         }
         let entry = logins.entry(user, password, expected.hash());
         let source = logins.wrong_of_late.source(user, peer);
-        if !self.has_many_wrong(source.user_alone(), now) && logins.right.has(&entry, now) {
+        let is_right =
+            logins.known(&name, &entry, now) == Some(true) || expected.is_plainly_right(password);
+        let attempt = logins.guesses.attempt(&entry, user, peer);
+        let a_minute = self.node.settings().login_failures_a_minute;
+        let pause = is_right.then(|| logins.guesses.pause(attempt, a_minute, now));
+        if pause == Some(None) {
+            logins.guesses.let_in(attempt, now);
             return Begun::Done(Ok(()));
         }
-        Begun::Check(Check {
+        Begun::Check(Box::new(Check {
             user: name,
             password: password.to_vec(),
             expected,
             entry,
             source,
-        })
+            attempt,
+            pause: pause.flatten(),
+        }))
     }
 
     /// In simulations, whose passwords are no secrets, and which have one thread.
@@ -248,35 +249,55 @@ impl AccessControl<'_> {
     }
 
     /// Checks a login, when there is room for that. The error says why not, for the log.
-    pub(crate) async fn check_login(self, check: Check) -> Result<(), String> {
-        let (wrong, source) = (&self.node.access.logins.wrong_of_late, check.source);
-        let begun = Instant::now();
-        let rank = wrong.rank(source, begun);
-        wrong.count(source, begun);
+    pub(crate) async fn check_login(self, check: Box<Check>) -> Result<(), String> {
+        if let Some(pause) = check.pause {
+            tokio::time::sleep(pause).await;
+        } else if !self.turns_out_right(&check).await {
+            if self.has_many_wrong(check.source, Instant::now()) {
+                tokio::time::sleep(LATE).await;
+            }
+            return Err(check.expected.refusal(&check.user));
+        }
+        let guesses = &self.node.access.logins.guesses;
+        guesses.let_in(check.attempt, Instant::now());
+        self.is_still(&check.user, check.expected.hash())
+    }
+
+    /// The login counts as a wrong one until then.
+    async fn turns_out_right(self, check: &Check) -> bool {
+        let (logins, begun) = (&self.node.access.logins, Instant::now());
+        let rank = logins.wrong_of_late.rank(check.source, begun);
+        logins.wrong_of_late.count(check.source, begun);
+        let is_guess = logins.guesses.count(check.attempt, begun);
         // That a password is wrong may be told from memory wherever it comes from.
-        let is_right = !self.node.access.logins.wrong.has(&check.entry, begun)
-            && self.is_right(&check, rank).await;
+        let is_right = !logins.wrong.has(&check.entry, begun) && self.is_right(check, rank).await;
         if is_right {
-            wrong.forgive(source, Instant::now());
-            return self.is_still(&check.user, check.expected.hash());
+            logins.wrong_of_late.forgive(check.source, Instant::now());
+            if is_guess {
+                logins.guesses.forgive(check.attempt, Instant::now());
+            }
         }
-        if self.has_many_wrong(source, Instant::now()) {
-            tokio::time::sleep(LATE).await;
-        }
-        Err(check.expected.refusal(&check.user))
+        is_right
     }
 
     async fn is_right(self, check: &Check, rank: u64) -> bool {
         let turn = self.node.access.logins.places.wait(rank).await;
         // Many may have waited with the same login.
-        if let Some(known) = self.node.access.logins.known(&check.entry, Instant::now()) {
+        let logins = &self.node.access.logins;
+        if let Some(known) = logins.known(&check.user, &check.entry, Instant::now()) {
             return known;
         }
-        let (node, entry) = (self.node.clone(), check.entry);
+        let (node, user, entry) = (self.node.clone(), check.user.clone(), check.entry);
         let (expected, password) = (check.expected.clone(), check.password.clone());
         let hash = move || {
             let is_right = expected.is_right(&password);
-            node.access.logins.remember(entry, is_right, Instant::now());
+            let logins = &node.access.logins;
+            if is_right {
+                let table = node.metadata().table().read();
+                logins.remember_right(user, entry, |user| table.user(user).is_some());
+            } else {
+                logins.wrong.add(entry, Instant::now());
+            }
             // The place is taken until here, also if the client has left.
             drop(turn);
             is_right
@@ -355,16 +376,16 @@ impl AccessControl<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::access::remembered::REMEMBERED;
 
     #[test]
-    fn what_is_remembered_is_one_password_of_one_hash_for_a_while() {
+    fn what_is_remembered_is_one_password_of_one_hash_and_a_wrong_one_for_a_while() {
         let (logins, now) = (Logins::new([1; 32]), Instant::now());
-        let entry = logins.entry(b"u", b"p", b"hash");
-        for is_right in [false, true] {
-            assert_ne!(logins.known(&entry, now), Some(is_right));
-            logins.remember(entry, is_right, now);
-            assert_eq!(logins.known(&entry, now), Some(is_right));
-        }
+        let [right, wrong] = [b"p", b"w"].map(|password| logins.entry(b"u", password, b"hash"));
+        let known = |entry, at| logins.known("u", &entry, at);
+        assert_eq!([known(right, now), known(wrong, now)], [None; 2]);
+        logins.remember_right("u".into(), right, |_| true);
+        logins.wrong.add(wrong, now);
         for (user, password, hash) in [
             ("v", "p", "hash"),
             ("u", "q", "hash"),
@@ -372,32 +393,22 @@ mod tests {
             ("up", "", "hash"),
         ] {
             let [user, password, hash] = [user, password, hash].map(str::as_bytes);
-            let other = logins.entry(user, password, hash);
-            assert_eq!(logins.known(&other, now), None);
+            assert_eq!(known(logins.entry(user, password, hash), now), None);
         }
-        assert_ne!(entry, Logins::new([2; 32]).entry(b"u", b"p", b"hash"));
-        let later = now + REMEMBERED / 2;
-        assert!(logins.right.has(&entry, later));
-        assert!(logins.right.has(&entry, now + REMEMBERED), "it was used");
-        assert!(!logins.right.has(&entry, now + 3 * REMEMBERED));
+        assert_ne!(right, Logins::new([2; 32]).entry(b"u", b"p", b"hash"));
+        assert_eq!(known(wrong, now + REMEMBERED / 2), Some(false));
+        assert_eq!(known(wrong, now + REMEMBERED), Some(false), "it was used");
+        assert_eq!(known(wrong, now + 3 * REMEMBERED), None);
+        assert_eq!(known(right, now + 1000 * REMEMBERED), Some(true));
     }
 
     #[test]
-    fn memory_is_bounded() {
-        let (remembered, now) = (Remembered::default(), Instant::now());
-        let entry = |n: usize, kind| {
-            let mut entry = [kind; 32];
-            entry[..8].copy_from_slice(&n.to_le_bytes());
-            entry
-        };
-        for n in 0..=REMEMBERED_MAX {
-            remembered.add(entry(n, 0), now);
+    fn right_logins_of_users_who_are_gone_do_not_pile_up() {
+        let logins = Logins::new([1; 32]);
+        for n in 0..3 * PRUNED_FROM {
+            logins.remember_right(n.to_string(), [0; 32], |user| user == "0");
         }
-        assert_eq!(remembered.0.lock().len(), 1);
-        let later = now + REMEMBERED;
-        for n in 0..REMEMBERED_MAX {
-            remembered.add(entry(n, 1), later);
-        }
-        assert_eq!(remembered.0.lock().len(), REMEMBERED_MAX);
+        let right = logins.right.lock();
+        assert!(right.len() <= PRUNED_FROM && right.contains_key("0"));
     }
 }

@@ -6,11 +6,13 @@
 pub mod audit;
 pub(crate) mod credentials;
 pub(crate) mod denials;
+mod guesses;
 pub(crate) mod limits;
 pub(crate) mod login_counts;
 pub(crate) mod logins;
 pub(crate) mod permissions;
 pub(crate) mod recovery;
+mod remembered;
 pub(crate) mod roster;
 pub(crate) mod tickets;
 pub(crate) mod turns;

@@ -1,13 +1,16 @@
 //! Turns at something that only a few can do at a time: whoever has the lowest rank is next, and of
-//! equals who has waited longest.
+//! equals who has waited longest. Some turns go by that alone, so that nobody waits for ever.
 //!
-//! A waiter that has given up is passed over. A turn ends when it is dropped, wherever that
+//! A waiter that gives up leaves the line. A turn ends when it is dropped, wherever that
 //! happens.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
+
+/// One of so many turns is for who has waited longest.
+const BY_AGE: u64 = 8;
 
 #[derive(Debug)]
 pub(crate) struct Turns(Mutex<State>);
@@ -18,6 +21,34 @@ struct State {
     last: u64,
     /// By rank and number.
     waiting: BTreeMap<(u64, u64), oneshot::Sender<Turn>>,
+    /// Their ranks, by number.
+    ranks: BTreeMap<u64, u64>,
+    /// Turns that were passed on.
+    passed: u64,
+}
+
+impl State {
+    fn take(&mut self, number: u64) -> Option<oneshot::Sender<Turn>> {
+        let rank = self.ranks.remove(&number)?;
+        self.waiting.remove(&(rank, number))
+    }
+
+    fn take_next(&mut self) -> Option<oneshot::Sender<Turn>> {
+        let (_, lowest) = *self.waiting.keys().next()?;
+        let oldest = *self.ranks.keys().next()?;
+        self.passed += 1;
+        let is_by_age = self.passed.is_multiple_of(BY_AGE);
+        self.take(if is_by_age { oldest } else { lowest })
+    }
+}
+
+/// A place in the line, until it is dropped.
+struct Waiter<'a>(&'a Turns, u64);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().take(self.1);
+    }
 }
 
 /// Somebody's turn, until it is dropped.
@@ -31,12 +62,14 @@ impl Turns {
             free: places,
             last: 0,
             waiting: BTreeMap::new(),
+            ranks: BTreeMap::new(),
+            passed: 0,
         })))
     }
 
     /// Waits for a turn.
     pub(crate) async fn wait(self: &Arc<Self>, rank: u64) -> Turn {
-        let receiver = {
+        let (receiver, _waiter) = {
             let mut state = self.0.lock();
             if state.free > 0 {
                 state.free -= 1;
@@ -46,7 +79,8 @@ impl Turns {
             state.last += 1;
             let number = state.last;
             state.waiting.insert((rank, number), sender);
-            receiver
+            state.ranks.insert(number, rank);
+            (receiver, Waiter(self, number))
         };
         match receiver.await {
             Ok(turn) => turn,
@@ -63,13 +97,13 @@ impl Drop for Turn {
         loop {
             let next = {
                 let mut state = turns.0.lock();
-                let next = state.waiting.pop_first();
+                let next = state.take_next();
                 if next.is_none() {
                     state.free += 1;
                 }
                 next
             };
-            let Some((_, next)) = next else { return };
+            let Some(next) = next else { return };
             match next.send(Turn(Some(turns.clone()))) {
                 Ok(()) => return,
                 // It has left: this turn is not one that ends.
@@ -119,6 +153,22 @@ mod tests {
         assert!(poll(&mut wait(&turns, 0)).is_none());
         drop(turn);
         assert!(poll(&mut wait(&turns, 0)).is_some());
+    }
+
+    #[test]
+    fn the_highest_rank_has_its_turn_while_lower_ones_keep_coming() {
+        let turns = Turns::new(1);
+        let mut turn = poll(&mut wait(&turns, 0));
+        let mut high = wait(&turns, 9);
+        assert!(poll(&mut high).is_none());
+        for passed in 1..=BY_AGE {
+            let mut low = wait(&turns, 0);
+            assert!(poll(&mut low).is_none());
+            drop(turn);
+            turn = poll(if passed < BY_AGE { &mut low } else { &mut high });
+            assert!(turn.is_some(), "{passed}");
+        }
+        assert!(turns.0.lock().waiting.is_empty(), "the last one has left");
     }
 
     #[test]

@@ -75,6 +75,11 @@ impl WrongLogins {
         a_minute > 0 && address.max(user) >= f64::from(a_minute)
     }
 
+    /// The count of a user from an address.
+    pub(crate) fn of(&self, source: Source, now: Instant) -> f64 {
+        left(&self.counts.lock(), source, now)
+    }
+
     /// By this logins wait for each other: lower ones go first. A user with few wrong ones passes
     /// the logins of a flood, also from the same address as another user.
     pub(crate) fn rank(&self, source: Source, now: Instant) -> u64 {
@@ -125,7 +130,7 @@ fn drop_lower_half(counts: &mut HashMap<Source, Count>, now: Instant) {
 }
 
 /// An IPv6 client has a whole network to choose addresses from.
-fn network(peer: IpAddr) -> IpAddr {
+pub(crate) fn network(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V6(address) => {
             let [a, b, c, d, ..] = address.segments();

@@ -155,6 +155,7 @@ struct Connection<S> {
     unfinished: u64,
     /// The client has closed its side.
     end: bool,
+    /// Since when the client's part of the handshake is waited for.
     opened: Instant,
     last_read: Instant,
     last_write: Instant,
@@ -493,7 +494,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 self.output.delivered(session.out().len() - before);
             }
-            Inbox::LoginChecked(verdict) => session.login_checked(verdict, client),
+            Inbox::LoginChecked(verdict) => {
+                self.opened = Instant::now();
+                session.login_checked(verdict, client);
+            }
             Inbox::AskAgain(id) => client.ask_again(session, id),
             Inbox::NodeLost(node) => client.node_lost(session, node),
             Inbox::MembersChanged => client.members_changed(session),
@@ -542,9 +546,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Instant::now() + BLOCKED_PAUSE;
         }
         match self.session.phase() {
-            Phase::Header | Phase::StartOk | Phase::Login | Phase::TuneOk | Phase::Open => {
+            Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open => {
                 self.opened + HANDSHAKE_DEADLINE
             }
+            // It is the client that waits.
+            Phase::Login => Instant::now() + HANDSHAKE_DEADLINE,
             Phase::Ending => self.closing_since() + END_DEADLINE,
             Phase::Closing | Phase::Closed => self.closing_since() + CLOSE_DEADLINE,
             Phase::Running => {
@@ -570,11 +576,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn check_time(&mut self) -> Option<String> {
         let now = Instant::now();
         match self.session.phase() {
-            Phase::Header | Phase::StartOk | Phase::Login | Phase::TuneOk | Phase::Open
+            Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open
                 if now >= self.opened + HANDSHAKE_DEADLINE =>
             {
                 Some("handshake timed out".into())
             }
+            // Such a client is not read from, so that nobody would see it leave.
+            Phase::Login => (!self.wants_input()).then(|| "it did not wait for its login".into()),
             Phase::Ending => (now >= self.closing_since() + END_DEADLINE)
                 .then(|| "closed, but its queues did not answer in time".into()),
             Phase::Closing | Phase::Closed => (now >= self.closing_since() + CLOSE_DEADLINE)
@@ -599,12 +607,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 None
             }
-            Phase::Header
-            | Phase::StartOk
-            | Phase::Login
-            | Phase::TuneOk
-            | Phase::Open
-            | Phase::Running => None,
+            Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open | Phase::Running => None,
         }
     }
 

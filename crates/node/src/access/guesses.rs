@@ -1,0 +1,133 @@
+//! Whether a user's password is being guessed at, and how late the right one is answered then.
+//!
+//! A password that is known to be right is not hashed again. If it were answered at once, a guesser
+//! who gets no answer at once could try the next. With a pause, each of its connections has one try
+//! in that time. One wrong password that is tried again and again is one guess.
+
+use super::remembered::Remembered;
+use super::wrong_logins::{Source, WrongLogins, network};
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Less than clients wait for an answer.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The pause is longer by [`PAUSE_MIN`] for so many guesses a minute, which one processor can hash.
+const GUESSES_A_STEP: f64 = 3000.0;
+/// A count below this is what is left of guesses that have faded.
+const FADED: f64 = 0.5;
+
+/// A login from an address.
+#[derive(Clone, Copy)]
+pub(super) struct Attempt {
+    login: [u8; 32],
+    source: Source,
+}
+
+#[derive(Default)]
+pub(super) struct Guesses {
+    tried: Remembered,
+    let_in: Remembered,
+    counts: WrongLogins,
+}
+
+impl Guesses {
+    /// `entry` stands for user and password.
+    pub(super) fn attempt(&self, entry: &[u8; 32], user: &[u8], peer: IpAddr) -> Attempt {
+        let address = match network(peer) {
+            IpAddr::V4(address) => address.to_ipv6_mapped(),
+            IpAddr::V6(address) => address,
+        };
+        Attempt {
+            login: blake3::keyed_hash(entry, &address.octets()).into(),
+            source: self.counts.source(user, peer),
+        }
+    }
+
+    /// Takes note of a password that is not known to be right. Whether that is another guess.
+    pub(super) fn count(&self, attempt: Attempt, now: Instant) -> bool {
+        let is_new = !self.tried.has(&attempt.login, now);
+        if is_new {
+            self.tried.add(attempt.login, now);
+            self.counts.count(attempt.source, now);
+        }
+        is_new
+    }
+
+    /// One that was counted was right.
+    pub(super) fn forgive(&self, attempt: Attempt, now: Instant) {
+        self.counts.forgive(attempt.source, now);
+    }
+
+    /// The client was told that its password is right.
+    pub(super) fn let_in(&self, attempt: Attempt, now: Instant) {
+        self.let_in.add(attempt.login, now);
+    }
+
+    /// How long a right password is not answered; `a_minute` guesses at a user go without that.
+    pub(super) fn pause(&self, attempt: Attempt, a_minute: u32, now: Instant) -> Option<Duration> {
+        let user = attempt.source.user_alone();
+        if !self.counts.are_many(user, a_minute, now) {
+            return None;
+        }
+        // Any other address may be one of a guesser who has many.
+        let is_honest =
+            self.counts.of(attempt.source, now) < FADED && self.let_in.has(&attempt.login, now);
+        let steps = 1.0 + self.counts.of(user, now) / GUESSES_A_STEP;
+        (!is_honest).then(|| PAUSE_MIN.mul_f64(steps).min(PAUSE_MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RIGHT: u32 = u32::MAX;
+
+    fn attempt(guesses: &Guesses, user: u8, password: u32, host: u8) -> Attempt {
+        let mut entry = [user; 32];
+        entry[..4].copy_from_slice(&password.to_le_bytes());
+        guesses.attempt(&entry, &[user], [192, 0, 2, host].into())
+    }
+
+    fn pause(guesses: &Guesses, user: u8, host: u8, now: Instant) -> Option<u64> {
+        let pause = guesses.pause(attempt(guesses, user, RIGHT, host), 60, now);
+        pause.map(|pause| pause.as_secs())
+    }
+
+    fn guess(guesses: &Guesses, passwords: u32, host: u8, now: Instant) {
+        for password in 0..passwords {
+            guesses.count(attempt(guesses, 1, password, host), now);
+        }
+    }
+
+    #[test]
+    fn many_different_passwords_make_the_right_one_late_and_more_make_it_later() {
+        let (guesses, now) = (Guesses::default(), Instant::now());
+        for _ in 0..10 {
+            guess(&guesses, 59, 1, now);
+        }
+        assert_eq!(pause(&guesses, 1, 1, now), None);
+        guess(&guesses, 60, 1, now);
+        assert_eq!(pause(&guesses, 1, 1, now), Some(1));
+        assert_eq!(pause(&guesses, 2, 1, now), None, "another user");
+        guess(&guesses, 20_000, 1, now);
+        assert_eq!(pause(&guesses, 1, 1, now), Some(5));
+    }
+
+    #[test]
+    fn only_an_address_that_got_in_and_does_not_guess_is_spared() {
+        let (guesses, now) = (Guesses::default(), Instant::now());
+        guesses.let_in(attempt(&guesses, 1, RIGHT, 2), now);
+        guess(&guesses, 60, 1, now);
+        assert_eq!(pause(&guesses, 1, 2, now), None);
+        assert_eq!(pause(&guesses, 1, 3, now), Some(1), "it is new");
+        guess(&guesses, 1, 2, now);
+        assert_eq!(
+            pause(&guesses, 1, 2, now),
+            Some(1),
+            "another has tried that before"
+        );
+    }
+}
