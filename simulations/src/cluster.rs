@@ -183,6 +183,11 @@ impl Cluster {
         self.inner.disks.borrow_mut()[node] = new_disk(&self.inner.options);
     }
 
+    /// Whether a copy may be put back while other nodes are away.
+    pub(crate) fn awaits_all(&self) -> bool {
+        self.inner.options.awaits_all()
+    }
+
     /// Makes a copy of a node's disk, to be put back later.
     pub(crate) fn copy_disk(&self, node: usize) {
         let copy = self.disk(node).copy();
@@ -251,6 +256,7 @@ impl Cluster {
             ..Damage::default()
         };
         drop(damage);
+        self.inner.copies.borrow_mut()[node] = None;
         self.replace_disk(node);
         self.inner.healing.borrow_mut().push(node);
     }
@@ -411,6 +417,7 @@ impl Cluster {
             files: Default::default(),
             peers,
             rejoins: self.inner.damage.borrow()[number].rejoins,
+            may_be_copy: options.awaits_all(),
             shards: options.shards,
             tls: self.inner.certificates.of(number),
             seed: Some(

@@ -35,6 +35,8 @@ pub const VOTERS: u64 = 8_000_000;
 const MISSED_READS: u64 = 9_000_000;
 /// Seeds from this one on have very many shards, which makes them dear.
 const MANY_SHARDS: u64 = 10_000_000;
+/// Seeds from this one on are about nodes that take each start for one on a copy.
+const COPIES: u64 = 11_000_000;
 /// The first seeds of each sort lack the latest kinds of faults, and so go on meaning what they meant.
 const LATEST: u64 = 100;
 
@@ -129,6 +131,11 @@ impl Options {
         }
     }
 
+    /// Whether nodes take each start for one on a copy of their data.
+    pub(crate) fn awaits_all(&self) -> bool {
+        self.seed >= COPIES
+    }
+
     /// Nodes that there may be: those that found the cluster, and one that may join.
     #[must_use]
     pub fn hosts(&self) -> usize {
@@ -147,6 +154,8 @@ impl Options {
     #[must_use]
     pub fn of(seed: u64, work: Option<Duration>) -> Self {
         let options = match seed {
+            // The faults that are drawn later would take a second node's disk.
+            COPIES.. => return Self::of_copies(seed, work).with_more_replicas(),
             MANY_SHARDS.. => Self::of_many_shards(seed, work),
             MISSED_READS.. => Self::of_missed_reads(seed, work),
             VOTERS.. => Self::of_voters(seed, work),
@@ -456,6 +465,18 @@ impl Options {
             think: Duration::from_millis(300),
             ..Self::bench(seed, work.unwrap_or(Duration::from_secs(3)))
         }
+    }
+
+    /// A short run about queues in which copies of one node's disk are put back, whatever else is
+    /// going on, and however little they lack.
+    fn of_copies(seed: u64, work: Option<Duration>) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed ^ 0xc091e5);
+        let mut options = Self::of_queues(seed, Some(work.unwrap_or(Duration::from_secs(14))));
+        options.think = Duration::from_millis(*pick(&mut rng, &[10, 30]));
+        options.workloads.push(Workload::Topology);
+        crate::faults::plan_copies(&mut rng, &mut options.faults, options.nodes, options.work);
+        options.kinds.push(Kind::OlderDisk);
+        options
     }
 
     /// The run's faults are of one kind, one at a time, and long.

@@ -98,6 +98,60 @@ def test_health_says_that_the_data_is_older_while_the_others_may_need_it(tmp_pat
         eventually(says_why, 60, "the node says why it does not serve")
 
 
+def why_not(cluster, number):
+    with pytest.raises(ApiError) as refusal:
+        cluster.api(number).get("health")
+    return json.loads(refusal.value.body)["reason"]
+
+
+def waits_for(cluster, number, name):
+    eventually(lambda: why_not(cluster, number).endswith(f"waits for all other nodes: start {name}"), 60, f"the node waits for {name}")
+
+
+def test_a_copy_waits_for_the_only_node_that_has_what_it_lacks(tmp_path):
+    """The copy and the third node are a majority that knows nothing of the last messages."""
+    with own_cluster(tmp_path / "cluster") as cluster:
+        publish(cluster, 1, 1, BEFORE)
+        cluster.settle()
+        cluster.kill(3)
+        cluster.stop(1)
+        copy(cluster, 1)
+        cluster.start(1)
+        publish(cluster, 1, BEFORE + 1, AFTER)
+        cluster.kill(1, 2)
+        put_back(cluster, 1)
+        for number in (1, 3):
+            cluster.start_process(number)
+        waits_for(cluster, 1, cluster.nodes[1].name)
+        cluster.start(2)
+        cluster.wait_ready(3)
+        assert taken(cluster, 3) == bodies(1, AFTER)
+
+
+def test_a_node_waits_for_all_until_its_copy_is_whole_or_while_it_is_told_to(tmp_path):
+    with own_cluster(tmp_path / "cluster") as cluster:
+        publish(cluster, 1, 1, BEFORE)
+        cluster.stop(1)
+        copy(cluster, 1)
+        put_back(cluster, 1)
+        seal = data(cluster, 1) / "seal"
+        broken = seal.read_text()
+        cluster.start(1)
+        eventually(lambda: seal.read_text() != broken, 60, "the data is sealed anew")
+        cluster.kill(1, 3)
+        cluster.start(1)
+        assert "data is older than it was" not in cluster.nodes[0].log
+        assert taken(cluster, 1) == bodies(1, BEFORE)
+
+        cluster.kill(1)
+        configuration = cluster.nodes[0].folder / "node.toml"
+        configuration.write_text(configuration.read_text().replace("[node]", "[node]\nawait_all_at_start = true"))
+        cluster.start_process(1)
+        waits_for(cluster, 1, cluster.nodes[2].name)
+        cluster.start(3)
+        cluster.wait_ready(1)
+
+
 def test_of_two_nodes_one_on_an_older_copy_gets_what_it_lacks(tmp_path):
     """Neither can do without the other, which has everything that was confirmed."""
     with own_cluster(tmp_path / "cluster", 2) as cluster:

@@ -27,6 +27,9 @@ pub struct Config {
     pub seeds: Vec<PeerAddress>,
     /// This node has belonged to a cluster and lost its data: it joins one again, under a new identity, and founds none.
     pub rejoins: bool,
+    /// Its data may be a copy of an earlier moment: it takes part only once all other nodes have
+    /// said how far they have come.
+    pub may_be_copy: bool,
     /// Shards of a cluster that this node founds.
     pub shards: u16,
     /// The newest level that this node knows. Less than [`Level::NEWEST`] only where an older release is to be played.
@@ -73,6 +76,7 @@ impl Config {
             amqp: String::new(),
             http: String::new(),
             rejoins: false,
+            may_be_copy: false,
             shards: 12,
             knows: Level::NEWEST,
             heartbeat: Duration::from_millis(100),

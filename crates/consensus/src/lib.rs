@@ -23,6 +23,7 @@
 
 mod bootstrap;
 mod config;
+mod copies;
 mod dedup;
 mod duties;
 mod editions;

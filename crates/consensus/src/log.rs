@@ -24,6 +24,7 @@ use warren_model::planted;
 use warren_model::{NodeId, ShardId};
 use warren_storage::{LogEntry, LogStore, Place, StorageError};
 
+use crate::editions::floors::Reach;
 use crate::entry::{
     LogIdRecord, Malformed, VERSION, VoteRecord, decode_entry, decode_log_id, encode_entry,
     versioned,
@@ -32,7 +33,7 @@ use crate::following::Following;
 use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Membership, Types, Vote};
 
 /// The metadata group's number in the log store. A shard's is one more than its own.
-const METADATA: u64 = 0;
+pub(crate) const METADATA: u64 = 0;
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const BASE: &str = "base";
@@ -55,7 +56,7 @@ pub(crate) trait Gate: Send + Sync + 'static {
 }
 
 /// The number of a shard's log.
-fn group_of(shard: ShardId) -> u64 {
+pub(crate) fn group_of(shard: ShardId) -> u64 {
     u64::from(shard.0) + 1
 }
 
@@ -120,6 +121,63 @@ impl Log {
         }
         log.base = log.number(BASE)?.unwrap_or(0);
         Ok(log)
+    }
+
+    /// Any group's, whether that runs or not. Nothing must be written through it.
+    pub(crate) fn to_look_at(
+        store: Arc<dyn LogStore>,
+        group: u64,
+        following: Arc<Following>,
+    ) -> io::Result<Self> {
+        let mut log = Self::new(store, following);
+        log.group = group;
+        log.base = log.number(BASE)?.unwrap_or(0);
+        Ok(log)
+    }
+
+    /// How far vote and entries go. Entries that are being cleared away do not count.
+    pub(crate) fn reach(&self) -> io::Result<Reach> {
+        let vote = self.vote()?.map(|vote| vote.leader_id);
+        let last = match self.number(CLEARED)? {
+            Some(_) => None,
+            None => self.last(self.purged()?)?,
+        };
+        Ok(Reach {
+            vote: vote.map_or((0, NodeId(0)), |vote| (vote.term, vote.node_id)),
+            last: last.map(Into::into),
+        })
+    }
+
+    fn vote(&self) -> io::Result<Option<Vote>> {
+        let Some(stored) = self.record(VOTE)? else {
+            return Ok(None);
+        };
+        let archive = versioned(&stored, "vote").map_err(Malformed::io)?;
+        let record = rkyv::from_bytes::<VoteRecord, rancor::Error>(archive)
+            .map_err(|e| Malformed::new("vote", e).io())?;
+        Ok(Some(record.into()))
+    }
+
+    /// The id of the last entry; that of the last purged one if there is none behind it.
+    fn last(&self, purged: Option<LogId>) -> io::Result<Option<LogId>> {
+        let bounds = self.store.bounds(self.group).map_err(io::Error::other)?;
+        let last_is_purged = purged.is_some_and(|id| bounds.last <= self.base + id.index + 1);
+        if bounds.is_empty() || last_is_purged {
+            return Ok(purged);
+        }
+        let last = self
+            .store
+            .read(self.group, bounds.last, bounds.last + 1, 1)
+            .map_err(io::Error::other)?;
+        let Some(last) = last.first() else {
+            return Err(Malformed::new(
+                "log",
+                format!("its last entry, {} in the store, is missing", bounds.last),
+            )
+            .io());
+        };
+        let last = decode_log_id(last.index - self.base - 1, &last.bytes).map_err(Malformed::io)?;
+        Ok(Some(last))
     }
 
     /// Whether nothing was ever stored here.
@@ -294,6 +352,11 @@ impl Log {
         if self.synced.load(Ordering::Acquire) > self.base + index {
             return Ok(());
         }
+        self.sync().await
+    }
+
+    /// Waits until all that was written is durable.
+    pub(crate) async fn sync(&self) -> io::Result<()> {
         self.durable(|done| self.store.append(self.group, Vec::new(), done))
             .await
     }
@@ -398,13 +461,7 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        let Some(stored) = self.record(VOTE)? else {
-            return Ok(None);
-        };
-        let archive = versioned(&stored, "vote").map_err(Malformed::io)?;
-        let record = rkyv::from_bytes::<VoteRecord, rancor::Error>(archive)
-            .map_err(|e| Malformed::new("vote", e).io())?;
-        Ok(Some(record.into()))
+        self.vote()
     }
 }
 
@@ -422,28 +479,9 @@ impl RaftLogStorage<Types> for Log {
             self.durable(|done| self.store.purge(self.group, stored_at(purged), done))
                 .await?;
         }
-        let last_is_purged = purged.is_some_and(|purged| bounds.last <= stored_at(purged));
-        if bounds.is_empty() || last_is_purged {
-            return Ok(LogState {
-                last_purged_log_id: purged,
-                last_log_id: purged,
-            });
-        }
-        let last = self
-            .store
-            .read(self.group, bounds.last, bounds.last + 1, 1)
-            .map_err(io::Error::other)?;
-        let Some(last) = last.first() else {
-            return Err(Malformed::new(
-                "log",
-                format!("its last entry, {} in the store, is missing", bounds.last),
-            )
-            .io());
-        };
-        let last = decode_log_id(last.index - self.base - 1, &last.bytes).map_err(Malformed::io)?;
         Ok(LogState {
             last_purged_log_id: purged,
-            last_log_id: Some(last),
+            last_log_id: self.last(purged)?,
         })
     }
 

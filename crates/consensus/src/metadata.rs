@@ -25,7 +25,7 @@ use crate::in_order;
 use crate::leader::{Desk, SharedLedger};
 use crate::lease::Lease;
 use crate::ledger::Ledger;
-use crate::log::Log;
+use crate::log::{Log, METADATA};
 use crate::machine::{Machine, Observer};
 use crate::network::{Network, Route};
 use crate::proposer::{Proposed, Proposer};
@@ -143,7 +143,7 @@ impl Metadata {
             if members.is_empty() {
                 members.extend(config.names().into_iter().map(|name| (name, false)));
             }
-            editions.open(&config, members)?;
+            editions.open(&config, members, machine.applied())?;
         }
         // openraft's lease is as long.
         let following = Arc::new(Following::new(config.election_timeout.1));
@@ -152,6 +152,7 @@ impl Metadata {
         let network = Network {
             wire: Arc::clone(&wire),
             route: Route::metadata(config.heartbeat * 5),
+            editions: editions.clone(),
         };
         let spawner = Spawner::new(config.seed ^ config.node.0);
         let raft = spawner
@@ -164,6 +165,7 @@ impl Metadata {
             ))
             .await;
         let raft = raft.map_err(|error| OpenError::Raft(error.to_string()))?;
+        editions.add_group(METADATA, raft.metrics());
         let desk = Desk::new(Arc::clone(&ledger));
         let core = Core {
             proposer: Proposer::new(config.node, config.incarnation),
@@ -225,6 +227,9 @@ impl Metadata {
             }
         });
         core.start(|core| async move { core.exchange_editions().await });
+        if core.config.may_be_copy {
+            core.start(|core| async move { core.ask_for_floors().await });
+        }
         core.start(|core| async move { core.follow_leadership().await });
         core.start(|core| async move { core.ledger.run().await });
         core.start(|core| {
@@ -400,6 +405,21 @@ impl Metadata {
     #[must_use]
     pub fn standings(&self) -> watch::Receiver<Standing> {
         self.core.editions.standings()
+    }
+
+    /// The names of the nodes that this one waits for, since its data may be a copy.
+    #[must_use]
+    pub fn awaited(&self) -> Vec<String> {
+        match self.standing() {
+            Standing::Open => self.core.editions.awaited(),
+            Standing::TakesPart | Standing::Older { .. } => Vec::new(),
+        }
+    }
+
+    /// Waits until the data has all that this node may have promised. That is at once, but for
+    /// [`Config::may_be_copy`].
+    pub async fn data_is_whole(&self) {
+        self.core.editions.is_whole().await;
     }
 
     /// See [`Editions::accept_loss`].

@@ -29,6 +29,7 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use warren_model::NodeId;
 use warren_transport::{Frame, RequestError, TrafficClass};
 
+use crate::editions::Editions;
 use crate::entry::{Malformed, MembershipRecord};
 use crate::machine::SnapshotData;
 use crate::raft::{Entry, EntryPayload, LogId, Member, Types, Vote};
@@ -90,6 +91,7 @@ impl Route {
 pub(crate) struct Network {
     pub(crate) wire: Arc<WireSlot>,
     pub(crate) route: Route,
+    pub(crate) editions: Editions,
 }
 
 const NO_BULK: (BulkForm, Bytes) = (BulkForm::Packed, Bytes::new());
@@ -162,15 +164,18 @@ impl Connection {
     }
 
     async fn ask_vote(&self, candidacy: Request) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        match self
-            .ask(
-                self.network.route.heartbeats,
-                &candidacy,
-                NO_BULK,
-                VOTE_DEADLINE,
-            )
-            .await?
-        {
+        let Network {
+            route, editions, ..
+        } = &self.network;
+        // A candidate counts its own vote, which a floor may forbid.
+        let reply = match editions.refusal(route.group.number(), &candidacy) {
+            Some(refusal) => refusal,
+            None => {
+                self.ask(route.heartbeats, &candidacy, NO_BULK, VOTE_DEADLINE)
+                    .await?
+            }
+        };
+        match reply {
             Reply::Vote {
                 vote,
                 granted,

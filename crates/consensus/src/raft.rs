@@ -27,6 +27,8 @@ pub(crate) type EntryPayload = openraft::EntryPayload<Payload, NodeId, Member>;
 pub(crate) type Membership = openraft::Membership<NodeId, Member>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
+pub(crate) type MetricsReceiver =
+    openraft::type_config::alias::WatchReceiverOf<Types, openraft::RaftMetrics<Types>>;
 pub(crate) type WriteResult = openraft::raft::ClientWriteResult<Types>;
 
 /// openraft's parameters for the metadata group.

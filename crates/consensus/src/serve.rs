@@ -15,6 +15,7 @@ use warren_transport::{Frame, Hello, TrafficClass};
 
 use crate::entry::{Malformed, Proposal};
 use crate::ledger::{NoGrant, NodeState};
+use crate::log::METADATA;
 use crate::metadata::{BOOTSTRAP, Core};
 use crate::serve_raft;
 use crate::wire::{Answer, Note, Reply, Request, unpack_entries};
@@ -122,6 +123,9 @@ impl Core {
             // Dropping the answer tells the requester that none will come.
             return;
         }
+        if let Some(refusal) = self.editions.refusal(METADATA, &request) {
+            return answer.send(&refusal);
+        }
         let (raft, following) = (self.raft.clone(), Arc::clone(&self.following));
         match request {
             Request::Append {
@@ -167,6 +171,14 @@ impl Core {
             }
             Request::ReadIndex => answer.send(&self.answered_index()),
             Request::ComeUp => answer.send(&self.may_other_come_up(from)),
+            Request::Reaches => {
+                let core = Arc::clone(self);
+                drop(self.spawn(async move {
+                    let reply = |reaches| Reply::Reaches(reaches, core.members());
+                    let failed = |error: std::io::Error| Reply::Failed(error.to_string());
+                    answer.send(&core.reaches().await.map_or_else(failed, reply))
+                }));
+            }
             Request::Probe => answer.send(&self.standing()),
             Request::Promise { names } => answer.send(&self.promise(from, &names)),
             Request::Join { name, address } => {

@@ -15,6 +15,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{Incarnation, Level, NodeId, ShardId};
 use warren_transport::{Frame, PeerAddress, ReplyTo, RequestError, TrafficClass, Transport};
 
+use crate::editions::floors::Reach;
 use crate::entry::{
     Decision, LogIdRecord, Malformed, MembershipRecord, Proposal, VERSION, VoteRecord,
     decode_entry, encode_entry, newest, of_level, versioned,
@@ -170,6 +171,8 @@ pub(crate) enum Request {
     Join { name: String, address: String },
     /// May the sending node, which has started, come up in the table?
     ComeUp,
+    /// How far has the receiver come in each group? Only to nodes that know [`Level::REACHES`].
+    Reaches,
 }
 
 /// The group that a request is for.
@@ -191,6 +194,14 @@ pub(crate) enum BulkForm {
 }
 
 impl Group {
+    /// The number of its log.
+    pub(crate) fn number(self) -> u64 {
+        match self {
+            Group::Metadata => crate::log::METADATA,
+            Group::Shard(shard) => crate::log::group_of(shard),
+        }
+    }
+
     /// A request's head as it goes to this group.
     pub(crate) fn head(self, request: &Request, form: BulkForm) -> Result<Bytes, Malformed> {
         match self {
@@ -297,6 +308,16 @@ pub(crate) enum Reply {
     Joined,
     /// No, and why; for people.
     Refused(String),
+    /// So far, by the number of the group's log.
+    Reaches(Vec<(u64, Reach)>, Members),
+}
+
+/// The members of the metadata group, as a node's log has them.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub(crate) struct Members {
+    /// The entry that names them.
+    pub(crate) as_of: Option<LogIdRecord>,
+    pub(crate) names: Vec<(NodeId, String)>,
 }
 
 /// A renewed lease.
@@ -380,7 +401,8 @@ impl Request {
             | Request::Probe
             | Request::Promise { .. }
             | Request::Join { .. }
-            | Request::ComeUp => false,
+            | Request::ComeUp
+            | Request::Reaches => false,
         }
     }
 
@@ -400,6 +422,7 @@ impl Request {
             | Request::Join { .. } => Level::FIRST,
             Request::Propose { proposals } => newest(proposals),
             Request::ComeUp => Level::CONTINUITY,
+            Request::Reaches => Level::REACHES,
         }
     }
 }

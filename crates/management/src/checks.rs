@@ -271,7 +271,7 @@ pub(crate) async fn below_connection_limit() -> Response {
 /// Whether this node serves clients.
 pub(crate) async fn ready(State(node): Shared) -> Response {
     let ready = node.metadata().may_route() && !node.is_stopping();
-    check(ready, status::why_not(&node))
+    check(ready, &status::why_not(&node))
 }
 
 /// Whether this node is a part of a cluster.

@@ -27,18 +27,21 @@ pub(crate) async fn health(State(node): Shared) -> Response {
     }
     let reason = match failure {
         Some(failure) => format!("{failure}; the node starts again when there is room"),
-        None => why_not(&node).to_owned(),
+        None => why_not(&node),
     };
     let body = json!({"status": "unavailable", "reason": reason});
     (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
 }
 
-pub(crate) fn why_not(node: &Node) -> &'static str {
+pub(crate) fn why_not(node: &Node) -> String {
     let (status, standing) = (node.metadata().status(), node.metadata().standing());
-    if node.is_stopping() {
+    let awaited = node.metadata().awaited().join(", ");
+    let why = if node.is_stopping() {
         "this node is stopping"
     } else if let Standing::Older { .. } = standing {
         "this node's data is older than it was, as if a copy of it had been put back: it takes part in nothing until the others have everything, and is then given all of it anew"
+    } else if !awaited.is_empty() {
+        &format!("this node's data may be a copy, so it waits for all other nodes: start {awaited}")
     } else if status.cluster.is_none() {
         "this node has not founded or joined a cluster yet"
     } else if status.leader.is_none() || standing == Standing::Open {
@@ -47,7 +50,8 @@ pub(crate) fn why_not(node: &Node) -> &'static str {
         "the cluster has marked this node down; it is coming back under a new incarnation"
     } else {
         "this node has no lease: it is catching up with the cluster, or cut off"
-    }
+    };
+    why.to_owned()
 }
 
 /// The table's digest with the index that it belongs to: equal indices must have equal digests.

@@ -17,6 +17,7 @@
 //!    entries say why messages left or came back; the times of unused queues and held messages
 //!    outlive a leader; the patterns of policies are read as PCRE reads them
 //! 5. a queue's index stores its marks by pages
+//! 6. a node whose data may be a copy asks the others how far they have come in each group
 //!
 //! A new command or request gets the next level, in the release that brings it. A form that is
 //! there never changes: `golden` tests hold it to its bytes.
@@ -32,7 +33,7 @@ impl Level {
     /// The level that every release knows.
     pub const FIRST: Level = Level(1);
     /// The newest that this release knows.
-    pub const NEWEST: Level = Level(5);
+    pub const NEWEST: Level = Level(6);
     /// From here on [`Command::Import`] may be proposed.
     pub const IMPORTS: Level = Level(2);
     /// From here on a node asks before it comes up.
@@ -63,6 +64,8 @@ impl Level {
     pub const PCRE_PATTERNS: Level = Level(4);
     /// From here on a queue's index stores its marks by pages.
     pub const PAGED_MARKS: Level = Level(5);
+    /// From here on a node says how far it has come in each group, when it is asked.
+    pub const REACHES: Level = Level(6);
 }
 
 impl Default for Level {

@@ -88,6 +88,8 @@ bugs! {
     MissingPassedOver "missing-passed-over" "committed entries that a read does not find count as applied",
     RollbackIgnored "rollback-ignored" "publishes that were rolled back go with the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",
+    FloorsIgnored "floors-ignored" "a node on a copy votes by what the copy has, whatever the others have said",
+    CopiesImpatient "copies-impatient" "a node on a copy does not wait for the nodes that are away",
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -32,6 +32,9 @@ pub struct Config {
     pub peers: Vec<PeerAddress>,
     /// This node has belonged to a cluster and lost its data: it joins one again, under a new identity, and founds none.
     pub rejoins: bool,
+    /// Its data may be a copy of an earlier moment: it takes part only once all other nodes have
+    /// said how far they have come.
+    pub may_be_copy: bool,
     /// Shards of a cluster that this node founds.
     pub shards: u16,
     /// The newest level that this node knows: [`Level::NEWEST`], unless it plays an older release in a simulation.

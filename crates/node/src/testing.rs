@@ -66,6 +66,7 @@ pub(crate) async fn start_knowing(knows: Level) -> Arc<Node> {
             address,
         }],
         rejoins: false,
+        may_be_copy: false,
         shards: 1,
         tls: tls(),
         seed: None,

@@ -12,6 +12,7 @@ mod logging;
 mod memory;
 mod private;
 mod recover;
+mod seal;
 mod subject;
 mod tls;
 mod traces;
@@ -278,6 +279,8 @@ async fn run(
     let mut serving = JoinSet::new();
     let mut api = JoinSet::new();
     let work = &work;
+    let sealing = seal::renew_when_whole(node.clone(), file.node.data_dir.clone());
+    serving.spawn_on(sealing, work);
     match local::open(&file.node.data_dir) {
         Ok(door) => {
             serving.spawn_on(door.serve(node.clone()), work);
@@ -335,6 +338,7 @@ async fn run(
         End::Stopped => {
             node.shutdown().await;
             api.abort_all();
+            seal::renew_if_whole(node, file.node.data_dir).await;
             Ok(())
         }
         End::Failed => {
@@ -567,6 +571,7 @@ fn node_config(file: &File, files: Files, tls: Tls) -> Config {
         files,
         peers,
         rejoins: heal::was_set_aside(&file.node.data_dir),
+        may_be_copy: file.node.await_all_at_start || seal::is_broken(&file.node.data_dir),
         shards: file.cluster.shards,
         tls,
         seed: None,

@@ -207,8 +207,10 @@ impl Driver {
                 }
             }
             // Only those that are there can tell the node, so whoever puts a copy back sees to it
-            // that all are.
-            Kind::OlderDisk if self.on.iter().any(|other| other.touches_any(cluster)) => {}
+            // that all are, unless the node does.
+            Kind::OlderDisk
+                if !cluster.awaits_all()
+                    && self.on.iter().any(|other| other.touches_any(cluster)) => {}
             Kind::OlderDisk => {
                 oracle.node_faulted(node, sim.elapsed() + AFTERMATH);
                 self.crash(node, true, sim, cluster, oracle);

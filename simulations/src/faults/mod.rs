@@ -10,7 +10,7 @@ mod plans;
 mod split;
 
 pub(crate) use driver::Driver;
-pub(crate) use plans::{plan, plan_apart, plan_close, plan_one, plan_upgrades};
+pub(crate) use plans::{plan, plan_apart, plan_close, plan_copies, plan_one, plan_upgrades};
 
 use crate::cluster::Cluster;
 use crate::options::node_name;

@@ -138,6 +138,35 @@ pub(crate) fn plan_upgrades(
     }
 }
 
+/// Adds copies of one node's disk to a plan, most of them put back after a moment. For each,
+/// another node is cut off, so that what the copy lacks may be on one other disk alone.
+pub(crate) fn plan_copies(rng: &mut StdRng, faults: &mut Vec<Fault>, nodes: usize, work: Duration) {
+    let (node, mut at) = (rng.random_range(0..nodes), FIRST);
+    loop {
+        let lasts = Duration::from_millis(*pick(rng, &[50, 100, 200, 300, 2000]));
+        let cut_off = lasts + Duration::from_millis(rng.random_range(0..1000));
+        if at + cut_off >= work {
+            break;
+        }
+        let other = (node + rng.random_range(1..nodes)) % nodes;
+        for (kind, node, lasts) in [
+            (Kind::Partition, other, cut_off),
+            (Kind::OlderDisk, node, lasts),
+        ] {
+            faults.push(Fault {
+                at,
+                lasts,
+                kind,
+                node,
+                other: node,
+                which: rng.random(),
+            });
+        }
+        at += cut_off + Duration::from_millis(rng.random_range(500..2500));
+    }
+    faults.sort_by_key(|fault| fault.at);
+}
+
 /// Adds a fault of one kind to a plan, at some time. False if there is no time for it.
 pub(crate) fn plan_one(
     rng: &mut StdRng,

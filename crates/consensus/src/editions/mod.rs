@@ -14,15 +14,19 @@
 //! - If one knows a later edition, this node takes part in nothing until its owner has done
 //!   something about it. The one that knows serves none of its requests, which may be on their way.
 //!
-//! Not noticed are: a copy that lacks only the last half second before the node's end, as one that
-//! is written somewhere else with a delay may; one whose only witness is away; and copies of a
-//! majority that serve and are started once more before any node with newer data is linked, whose
-//! editions are earlier then.
+//! Editions do not show a copy that lacks only the last half second before the node's end; nor one
+//! whose only witness is away, or copies of a majority before a node with newer data is linked.
+//! Nothing can show the latter two: to all who are there, they look like a loss of power, after
+//! which a majority must serve. So a node that is told that its data may be a copy
+//! ([`Config::may_be_copy`]) gives that up: it waits for all others, and keeps to [`floors`], which
+//! miss nothing ([`crate::copies`]).
 //!
 //! Cost: small records and messages to each node twice a second while anything is written, nothing
 //! otherwise; a start waits for one message of each other node, or a tenth of a second where not
 //! all are there.
 
+mod doubt;
+pub(crate) mod floors;
 mod gate;
 mod storage;
 mod witnesses;
@@ -37,13 +41,15 @@ use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
-use warren_model::{Incarnation, Level, NodeId};
+use warren_model::{Incarnation, Level, NodeId, planted};
 use warren_storage::{Storage, StorageError};
 use warren_transport::Hello;
 
 use crate::config::{Config, OpenError};
 use crate::entry::{Malformed, VERSION, versioned};
+use crate::raft::{LogId, MetricsReceiver};
 use crate::wire::Note;
+use floors::Floors;
 use gate::Gate;
 use storage::{Watched, Written};
 use witnesses::{Edition, Verdict, Witnesses};
@@ -71,6 +77,12 @@ struct Inner {
     /// Somebody's word has come.
     words: Notify,
     state: Mutex<State>,
+    /// As long as the data may be a copy that lacks something.
+    floors: watch::Sender<Option<Floors>>,
+    /// Whether there are any, for every request to look at.
+    has_floors: AtomicBool,
+    /// Of the groups that were opened, by the numbers of their logs.
+    groups: Mutex<BTreeMap<u64, MetricsReceiver>>,
 }
 
 #[derive(Default)]
@@ -132,6 +144,9 @@ impl Editions {
                 standing: watch::Sender::new(Standing::Open),
                 words: Notify::new(),
                 state: Mutex::default(),
+                floors: watch::Sender::new(None),
+                has_floors: AtomicBool::new(false),
+                groups: Mutex::default(),
             }),
         }
     }
@@ -196,16 +211,21 @@ impl Editions {
     }
 
     /// Reads what is known, and begins to wait for the word of the other members. They are given by
-    /// name, and with whether they vote.
+    /// name, and with whether they vote, as of the entry that was `applied` last.
     pub(crate) fn open(
         &self,
         config: &Config,
         members: BTreeMap<String, bool>,
+        applied: Option<LogId>,
     ) -> Result<(), OpenError> {
         let record = self.inner.raw.log().get_record(GROUP, RECORD)?;
         let mut state = State::default();
         if let Some(record) = record {
             (state.own, state.known) = decode(&record)?;
+        }
+        if config.may_be_copy {
+            let others = members.keys().filter(|name| **name != config.name);
+            self.set_floors(Some(Floors::new(others.cloned().collect(), applied)));
         }
         state.witnesses = Witnesses::new(state.own, &config.name, members);
         state.start = config.incarnation;
@@ -343,7 +363,10 @@ impl Editions {
         // Held to the end: links come and go meanwhile, and others judge, too.
         let mut state = self.inner.state.lock();
         let patience = state.patience;
-        let verdict = state.witnesses.judge(Instant::now(), patience);
+        let mut verdict = state.witnesses.judge(Instant::now(), patience);
+        if verdict != Verdict::Older && !self.awaited().is_empty() && !planted!(CopiesImpatient) {
+            verdict = Verdict::Open(None);
+        }
         match (verdict, self.standing()) {
             (_, Standing::Older { .. }) => None,
             (Verdict::Older, before @ (Standing::Open | Standing::TakesPart)) => {

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use openraft_rt_tokio::TokioInstant;
 use parking_lot::Mutex;
@@ -37,7 +36,9 @@ use crate::following::Following;
 use crate::in_order::{self, Line};
 use crate::log::{self, Log};
 use crate::network::{Network, Route};
-use crate::raft::{LeaderId, LogId, Member, Membership, Payload, Spawner, Then, Types};
+use crate::raft::{
+    LeaderId, LogId, Member, Membership, MetricsReceiver, Payload, Spawner, Then, Types,
+};
 use crate::wire::{Group as Address, WireSlot};
 
 pub(crate) type ShardRaft = openraft::Raft<Types, ShardMachine>;
@@ -54,10 +55,10 @@ const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) struct Group {
     pub(super) shard: ShardId,
     pub(super) config: Arc<ShardsConfig>,
-    editions: Editions,
+    pub(super) editions: Editions,
     pub(super) raft: ShardRaft,
     pub(super) feed: Arc<ReplicaFeed>,
-    metrics: WatchReceiverOf<Types, Metrics>,
+    metrics: MetricsReceiver,
     log: Log,
     pub(super) following: Arc<Following>,
     /// Entries on their way to openraft.
@@ -157,6 +158,7 @@ impl Group {
         let network = Network {
             wire,
             route: route(shard, &config),
+            editions: editions.clone(),
         };
         let seed = config.seed ^ config.node.0 ^ (u64::from(shard.0) + 1).rotate_left(40);
         let spawner = Spawner::new(seed);
@@ -174,6 +176,7 @@ impl Group {
                 why: error.to_string(),
             })?;
         running.store(true, Ordering::Release);
+        editions.add_group(log::group_of(shard), raft.metrics());
         raft.runtime_config().elect(false);
         let votes_from = Instant::now()
             + if pristine {

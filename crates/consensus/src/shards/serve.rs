@@ -14,6 +14,7 @@ use warren_transport::{Frame, TrafficClass};
 use super::group::Group;
 use super::incoming::Part;
 use crate::entry::{LogIdRecord, Malformed};
+use crate::log;
 use crate::raft::{Entry, LogId};
 use crate::serve_raft;
 use crate::wire::{
@@ -59,6 +60,9 @@ impl Group {
                 "the group of shard {} has stopped here",
                 self.shard.0
             )));
+        }
+        if let Some(refusal) = self.editions.refusal(log::group_of(self.shard), &request) {
+            return answer.send(&refusal);
         }
         let spawn = |rest| drop(self.spawn(rest));
         // A leader that hands over counts on its lease no more.
@@ -137,7 +141,8 @@ impl Group {
             | Request::Probe
             | Request::Promise { .. }
             | Request::Join { .. }
-            | Request::ComeUp => {
+            | Request::ComeUp
+            | Request::Reaches => {
                 answer.send(&Reply::Failed("a shard's group has no such request".into()))
             }
         }

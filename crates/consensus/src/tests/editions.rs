@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use warren_model::Command;
 use warren_storage::Storage;
 use warren_storage::memory::Disk;
 
-use super::world::{DEADLINE, World, declared, eventually, has_queue};
+use super::world::{DEADLINE, World, declared, eventually, has_queue, seeds};
 use crate::Standing;
 
 /// After this an edition has been told that covers all that was written before.
@@ -247,4 +248,119 @@ async fn a_restart_waits_for_nobody_who_is_away() {
             world.all_routable().await;
         }
     }
+}
+
+impl World {
+    /// Puts a copy back that the node knows for one.
+    async fn restore_known(&mut self, name: &str, disk: Disk) {
+        self.nodes.get_mut(name).unwrap().may_be_copy = true;
+        self.restore(name, disk).await;
+    }
+
+    /// A cluster whose leader, first follower and second follower are returned. The second one is
+    /// off, and so has nothing of what follows.
+    async fn without_a_follower() -> (Self, [String; 3]) {
+        let mut world = World::cluster(&NAMES).await;
+        let leader = world.leader().await;
+        let [first, second] = world.others(&leader).try_into().unwrap();
+        tokio::time::sleep(TOLD).await;
+        world.shutdown(&second).await;
+        (world, [leader, first, second])
+    }
+}
+
+/// To the two that are there it is as if the power had gone when the copy was made.
+#[tokio::test(start_paused = true)]
+async fn a_known_copy_waits_for_its_only_witness_however_long() {
+    let (mut world, [victim, witness, other]) = World::without_a_follower().await;
+    let copy = world.copy(&victim);
+    declared(world.at(&victim), "after").await;
+    tokio::time::sleep(TOLD).await;
+    world.power_off(&witness).await;
+    world.restore_known(&victim, copy).await;
+    world.start(&other).await;
+    assert!(!world.at(&other).wait_routable(PATIENCE * 20).await);
+    assert_eq!(world.at(&victim).awaited(), [witness.as_str()]);
+    world.start(&witness).await;
+    world.is_older(&victim, false).await;
+    assert!(world.at(&other).wait_routable(DEADLINE).await);
+    assert!(has_queue(world.at(&other), "after"));
+}
+
+/// No edition shows what this copy lacks. The node that has it is linked with the copy alone, and
+/// would be outvoted by that and the third.
+#[tokio::test(start_paused = true)]
+async fn a_known_copy_of_the_last_moment_helps_nobody_to_lead_who_lacks_what_it_had() {
+    for victim_leads in [true, false] {
+        let (mut world, [leader, follower, other]) = World::without_a_follower().await;
+        let (victim, witness) = match victim_leads {
+            true => (leader, follower),
+            false => (follower, leader),
+        };
+        tokio::time::sleep(TOLD).await;
+        // An edition is counted for this one, and the next only half a second later.
+        declared(world.at(&victim), "before").await;
+        tokio::time::sleep(SOON / 2).await;
+        let copy = world.copy(&victim);
+        declared(world.at(&victim), "after").await;
+        world.power_off(&victim).await;
+        world.power_off(&witness).await;
+        tokio::time::sleep(NOTICED).await;
+        world.net.cut(world.id(&witness), world.id(&other));
+        world.restore_known(&victim, copy).await;
+        // It answers, and is gone before it can stand for election.
+        world.start(&witness).await;
+        world.start(&other).await;
+        world.takes_part(&victim).await;
+        world.power_off(&witness).await;
+        assert!(!world.at(&other).wait_routable(DEADLINE).await);
+        let is_whole = tokio::time::timeout(SOON, world.at(&victim).data_is_whole()).await;
+        assert!(is_whole.is_err());
+
+        world.net.heal();
+        world.start(&witness).await;
+        world.all_routable().await;
+        assert!(NAMES.iter().all(|name| has_queue(world.at(name), "after")));
+        let is_whole = tokio::time::timeout(DEADLINE, world.at(&victim).data_is_whole()).await;
+        assert!(is_whole.is_ok());
+    }
+}
+
+/// The way out where the awaited node is lost for good.
+#[tokio::test(start_paused = true)]
+async fn known_copies_go_on_when_an_empty_node_has_the_name_of_the_third() {
+    let mut world = World::cluster(&NAMES).await;
+    declared(world.at("a"), "before").await;
+    let copies = ["a", "b"].map(|name| (name, world.copy(name)));
+    for name in NAMES {
+        world.power_off(name).await;
+    }
+    for (name, copy) in copies {
+        world.restore_known(name, copy).await;
+    }
+    assert!(!world.at("a").wait_routable(PATIENCE * 20).await);
+
+    world.create("c", 9, &seeds(&NAMES));
+    world.start("c").await;
+    world.all_routable().await;
+    assert!(has_queue(world.at("c"), "before"));
+}
+
+/// Its own data still names the node.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_was_forgotten_meanwhile_is_not_awaited() {
+    let mut world = World::cluster(&["a", "b", "c", "d", "e"]).await;
+    world.shutdown("a").await;
+    world.shutdown("e").await;
+    let (copy, node) = (world.copy("a"), world.id("e"));
+    let forget = world
+        .at("b")
+        .propose(Command::NodeForgotten { node }, DEADLINE);
+    forget.await.unwrap();
+    eventually("it is no member", || {
+        (world.at("b").status().members.len() == 4).then_some(())
+    })
+    .await;
+    world.restore_known("a", copy).await;
+    world.takes_part("a").await;
 }

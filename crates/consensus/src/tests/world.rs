@@ -27,6 +27,7 @@ pub(crate) struct Node {
     incarnation: u64,
     /// The level that its next start knows.
     pub(crate) knows: Level,
+    pub(crate) may_be_copy: bool,
     seeds: Vec<PeerAddress>,
     pub(crate) disk: Disk,
     pub(crate) running: Option<Metadata>,
@@ -113,6 +114,7 @@ impl World {
             id: NodeId(id),
             incarnation: 0,
             knows: Level::NEWEST,
+            may_be_copy: false,
             seeds: seeds.to_vec(),
             disk: disk(),
             running: None,
@@ -136,6 +138,7 @@ impl World {
         config.seeds = node.seeds.clone();
         config.shards = 4;
         config.knows = node.knows;
+        config.may_be_copy = node.may_be_copy;
         (self.adjust)(&mut config);
         let editions = Editions::new(Arc::new(node.disk.open()));
         let metadata = Metadata::open(config, editions, node.hooks.clone())

@@ -125,6 +125,7 @@ impl Node {
         group.http = config.http.clone();
         group.seeds = config.peers.clone();
         group.rejoins = config.rejoins;
+        group.may_be_copy = config.may_be_copy;
         group.shards = config.shards;
         group.knows = config.knows;
         group.first_commands = first_commands;

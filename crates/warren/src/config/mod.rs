@@ -81,6 +81,8 @@ pub struct NodeSection {
     pub name: String,
     /// Data folder; relative to the working directory.
     pub data_dir: PathBuf,
+    /// Each start is taken for one on a copy of the data, and waits for all other nodes.
+    pub await_all_at_start: bool,
 }
 
 impl Default for NodeSection {
@@ -88,6 +90,7 @@ impl Default for NodeSection {
         Self {
             name: "node1".into(),
             data_dir: "warren-data".into(),
+            await_all_at_start: false,
         }
     }
 }

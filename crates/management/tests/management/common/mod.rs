@@ -75,6 +75,7 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
         },
         peers: std::iter::once(own.clone()).chain(others).collect(),
         rejoins: false,
+        may_be_copy: false,
         shards: 8,
         tls: tls("node1"),
         seed: None,
