@@ -121,10 +121,28 @@ async fn an_old_password_that_is_tried_again_and_again_makes_no_login_late() {
     assert_eq!(status(&api, "someone", "right").await, 200);
     let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
     let again = |_| access.authenticate(b"someone", b"old", peer);
+    assert!(again(0).await.is_err());
     let mut flood = std::pin::pin!(join_all((0..20).map(again)));
     assert!(futures::poll!(&mut flood).is_pending());
     let known = access.authenticate(b"someone", b"right", peer);
     assert_eq!(known.now_or_never(), Some(Ok(())));
+}
+
+/// Else a guesser could hand many in, wait until they are forgotten, and try them for nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guess_that_was_never_hashed_counts_each_time() {
+    let api = guarded(20).await;
+    assert_eq!(status(&api, "someone", "right").await, 200);
+    let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
+    let login = |password| access.authenticate(b"someone", password, peer);
+    // The second of these gets the place, and keeps it while nobody polls it.
+    let guess = |n: u8| async move { access.authenticate(&[n], b"wrong", peer).await };
+    let mut others = std::pin::pin!(join_all((0..30).map(guess)));
+    assert!(futures::poll!(&mut others).is_pending());
+    for _ in 0..40 {
+        assert_eq!(login(b"guess").now_or_never(), None);
+    }
+    assert_eq!(login(b"right").now_or_never(), None);
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 //!
 //! A password that is known to be right is not hashed again. If it were answered at once, a guesser
 //! who gets no answer at once could try the next. With a pause, each of its connections has one try
-//! in that time. One wrong password that is tried again and again is one guess.
+//! in that time. A password that is known to be wrong is no guess.
 
 use super::remembered::Remembered;
 use super::wrong_logins::{Source, WrongLogins, network};
@@ -27,7 +27,6 @@ pub(super) struct Attempt {
 
 #[derive(Default)]
 pub(super) struct Guesses {
-    tried: Remembered,
     let_in: Remembered,
     counts: WrongLogins,
 }
@@ -45,14 +44,10 @@ impl Guesses {
         }
     }
 
-    /// Takes note of a password that is not known to be right. Whether that is another guess.
-    pub(super) fn count(&self, attempt: Attempt, now: Instant) -> bool {
-        let is_new = !self.tried.has(&attempt.login, now);
-        if is_new {
-            self.tried.add(attempt.login, now);
-            self.counts.count(attempt.source, now);
-        }
-        is_new
+    /// Counts a password that is neither known to be right nor to be wrong: also one that was tried
+    /// before by a client that left before it was hashed.
+    pub(super) fn count(&self, attempt: Attempt, now: Instant) {
+        self.counts.count(attempt.source, now);
     }
 
     /// One that was counted was right.
@@ -105,11 +100,9 @@ mod tests {
     #[test]
     fn many_different_passwords_make_the_right_one_late_and_more_make_it_later() {
         let (guesses, now) = (Guesses::default(), Instant::now());
-        for _ in 0..10 {
-            guess(&guesses, 59, 1, now);
-        }
+        guess(&guesses, 59, 1, now);
         assert_eq!(pause(&guesses, 1, 1, now), None);
-        guess(&guesses, 60, 1, now);
+        guess(&guesses, 1, 1, now);
         assert_eq!(pause(&guesses, 1, 1, now), Some(1));
         assert_eq!(pause(&guesses, 2, 1, now), None, "another user");
         guess(&guesses, 20_000, 1, now);
@@ -124,10 +117,6 @@ mod tests {
         assert_eq!(pause(&guesses, 1, 2, now), None);
         assert_eq!(pause(&guesses, 1, 3, now), Some(1), "it is new");
         guess(&guesses, 1, 2, now);
-        assert_eq!(
-            pause(&guesses, 1, 2, now),
-            Some(1),
-            "another has tried that before"
-        );
+        assert_eq!(pause(&guesses, 1, 2, now), Some(1), "it guesses, too");
     }
 }

@@ -268,14 +268,15 @@ impl AccessControl<'_> {
         let (logins, begun) = (&self.node.access.logins, Instant::now());
         let rank = logins.wrong_of_late.rank(check.source, begun);
         logins.wrong_of_late.count(check.source, begun);
-        let is_guess = logins.guesses.count(check.attempt, begun);
         // That a password is wrong may be told from memory wherever it comes from.
-        let is_right = !logins.wrong.has(&check.entry, begun) && self.is_right(check, rank).await;
+        if logins.wrong.has(&check.entry, begun) {
+            return false;
+        }
+        logins.guesses.count(check.attempt, begun);
+        let is_right = self.is_right(check, rank).await;
         if is_right {
             logins.wrong_of_late.forgive(check.source, Instant::now());
-            if is_guess {
-                logins.guesses.forgive(check.attempt, Instant::now());
-            }
+            logins.guesses.forgive(check.attempt, Instant::now());
         }
         is_right
     }

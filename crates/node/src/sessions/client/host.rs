@@ -46,6 +46,8 @@ impl Host for Client {
                 let (node, inbox) = (self.node.clone(), self.inbox.clone());
                 tokio::spawn(async move {
                     let verdict = tokio::select! {
+                        // A guess counts, however soon its client leaves.
+                        biased;
                         verdict = node.access().check_login(check) => verdict,
                         // A client that has left needs no verdict.
                         () = inbox.closed() => return,
