@@ -37,6 +37,7 @@ mod logins;
 mod majorities;
 mod membership;
 mod messages;
+mod methods;
 mod metrics;
 mod nodes;
 mod openapi;

@@ -6,6 +6,7 @@ use crate::columns;
 use crate::definitions::{export, import};
 use crate::error::Error;
 use crate::growth::Growth;
+use crate::methods::{delete, get, post, put};
 use crate::{
     PEERS_DEADLINE, bindings, checks, connections, diff, exchanges, globals, limits, log, logins,
     majorities, membership, messages, metrics, nodes, openapi, overview, page, parameters,
@@ -17,7 +18,6 @@ use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post, put};
 use axum::{Extension, Router};
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,7 +102,7 @@ fn own() -> Router<Arc<Node>> {
         .route("/api/overview", get(overview::overview))
         .route(
             "/api/cluster-name",
-            get(overview::cluster_name).put(overview::rename_cluster),
+            get(overview::cluster_name).merge(put(overview::rename_cluster)),
         )
         .route("/api/nodes", get(nodes::list))
         .route("/api/nodes/{node}", get(nodes::get))
@@ -121,8 +121,8 @@ fn own() -> Router<Arc<Node>> {
         .route(
             "/api/session",
             get(page::session::get)
-                .post(page::session::begin)
-                .delete(page::session::end),
+                .merge(post(page::session::begin))
+                .merge(delete(page::session::end)),
         )
         .route("/api/cluster", get(status::cluster))
         .route("/api/log", get(log::tail))
@@ -141,11 +141,17 @@ fn own() -> Router<Arc<Node>> {
 /// Exports and imports, which may be large.
 fn exports() -> Router<Arc<Node>> {
     Router::new()
-        .route("/api/definitions", get(export::all).post(import::all))
-        .route("/api/all-configuration", get(export::all).post(import::all))
+        .route(
+            "/api/definitions",
+            get(export::all).merge(post(import::all)),
+        )
+        .route(
+            "/api/all-configuration",
+            get(export::all).merge(post(import::all)),
+        )
         .route(
             "/api/definitions/{vhost}",
-            get(export::vhost).post(import::vhost),
+            get(export::vhost).merge(post(import::vhost)),
         )
 }
 
@@ -208,16 +214,16 @@ fn clients() -> Router<Arc<Node>> {
     Router::new()
         .route(
             "/api/auth/attempts/{node}",
-            get(logins::attempts).delete(logins::forget),
+            get(logins::attempts).merge(delete(logins::forget)),
         )
         .route(
             "/api/auth/attempts/{node}/source",
-            get(logins::attempts_by_source).delete(logins::forget),
+            get(logins::attempts_by_source).merge(delete(logins::forget)),
         )
         .route("/api/connections", get(connections::list))
         .route(
             "/api/connections/{name}",
-            get(connections::get).delete(connections::close),
+            get(connections::get).merge(delete(connections::close)),
         )
         .route(
             "/api/connections/{name}/channels",
@@ -225,11 +231,11 @@ fn clients() -> Router<Arc<Node>> {
         )
         .route(
             "/api/connections/username/{user}",
-            get(connections::of_user).delete(connections::close_of_user),
+            get(connections::of_user).merge(delete(connections::close_of_user)),
         )
         .route(
             "/api/users/{user}/connections",
-            get(connections::of_user).delete(connections::close_of_user),
+            get(connections::of_user).merge(delete(connections::close_of_user)),
         )
         .route(
             "/api/vhosts/{vhost}/connections",
@@ -268,7 +274,7 @@ fn in_sessions(node: &Node, bounds: &Bounds) -> Router<Arc<Node>> {
         )
         .route(
             "/api/queues/{vhost}/{queue}/pause",
-            put(shelves::pause).delete(shelves::pause),
+            put(shelves::pause).merge(delete(shelves::pause)),
         )
         .route("/api/queues/{vhost}/{queue}/messages", get(shelves::look))
         .route("/api/queues/{vhost}/{queue}/move", post(shelves::move_to))
@@ -278,7 +284,7 @@ fn in_sessions(node: &Node, bounds: &Bounds) -> Router<Arc<Node>> {
         )
         .route(
             "/api/queues/{vhost}/{queue}/parked",
-            shelves::parked(get(shelves::look).delete(shelves::unpark)),
+            shelves::parked(get(shelves::look).merge(delete(shelves::unpark))),
         )
         .route(
             "/api/queues/{vhost}/{queue}/parked/return",
@@ -303,8 +309,8 @@ fn policies() -> Router<Arc<Node>> {
             .route(
                 &format!("/api/{path}/{{vhost}}/{{name}}"),
                 get(policies::get)
-                    .put(policies::put)
-                    .delete(policies::delete),
+                    .merge(put(policies::put))
+                    .merge(delete(policies::delete)),
             )
             .layer(Extension(kind))
     };
@@ -315,8 +321,8 @@ fn policies() -> Router<Arc<Node>> {
         .route(
             "/api/parameters/{component}/{vhost}/{name}",
             get(parameters::get)
-                .put(parameters::put)
-                .delete(parameters::delete),
+                .merge(put(parameters::put))
+                .merge(delete(parameters::delete)),
         );
     of_kind(policies::Kind::Policy)
         .merge(of_kind(policies::Kind::Operator))
@@ -339,24 +345,28 @@ fn definitions() -> Router<Arc<Node>> {
         .route("/api/global-parameters", get(globals::list))
         .route(
             "/api/global-parameters/{name}",
-            get(globals::get).put(globals::put).delete(globals::delete),
+            get(globals::get)
+                .merge(put(globals::put))
+                .merge(delete(globals::delete)),
         )
         .route("/api/vhost-limits", get(limits::of_vhosts))
         .route("/api/vhost-limits/{vhost}", get(limits::of_vhost))
         .route(
             "/api/vhost-limits/{vhost}/{name}",
-            put(limits::put_vhost).delete(limits::delete_vhost),
+            put(limits::put_vhost).merge(delete(limits::delete_vhost)),
         )
         .route("/api/user-limits", get(limits::of_users))
         .route("/api/user-limits/{user}", get(limits::of_one_user))
         .route(
             "/api/user-limits/{user}/{name}",
-            put(limits::put_user).delete(limits::delete_user),
+            put(limits::put_user).merge(delete(limits::delete_user)),
         )
         .route("/api/vhosts", get(vhosts::list))
         .route(
             "/api/vhosts/{vhost}",
-            get(vhosts::get).put(vhosts::put).delete(vhosts::delete),
+            get(vhosts::get)
+                .merge(put(vhosts::put))
+                .merge(delete(vhosts::delete)),
         )
         .route(
             "/api/vhosts/{vhost}/permissions",
@@ -364,7 +374,7 @@ fn definitions() -> Router<Arc<Node>> {
         )
         .route(
             "/api/vhosts/{vhost}/deletion/protection",
-            post(vhosts::protect).delete(vhosts::unprotect),
+            post(vhosts::protect).merge(delete(vhosts::unprotect)),
         )
         .route("/api/vhosts/{vhost}/start/{node}", post(vhosts::start))
         .route("/api/users", get(users::list))
@@ -375,7 +385,9 @@ fn definitions() -> Router<Arc<Node>> {
         .route("/api/users/bulk-delete", post(users::delete_all))
         .route(
             "/api/users/{user}",
-            get(users::get).put(users::put).delete(users::delete),
+            get(users::get)
+                .merge(put(users::put))
+                .merge(delete(users::delete)),
         )
         .route("/api/users/{user}/permissions", get(permissions::of_user))
         .route(
@@ -390,8 +402,8 @@ fn definitions() -> Router<Arc<Node>> {
         .route(
             "/api/topic-permissions/{vhost}/{user}",
             get(topic_permissions::get)
-                .put(topic_permissions::put)
-                .delete(topic_permissions::delete),
+                .merge(put(topic_permissions::put))
+                .merge(delete(topic_permissions::delete)),
         )
         .route(
             "/api/topic-permissions/{vhost}/{user}/{exchange}",
@@ -401,8 +413,8 @@ fn definitions() -> Router<Arc<Node>> {
         .route(
             "/api/permissions/{vhost}/{user}",
             get(permissions::get)
-                .put(permissions::put)
-                .delete(permissions::delete),
+                .merge(put(permissions::put))
+                .merge(delete(permissions::delete)),
         )
         .route("/api/rebalance/queues", post(replicas::rebalance))
         .route("/api/queues/{vhost}/{queue}/actions", post(queues::act))
@@ -429,8 +441,8 @@ fn topology() -> Router<Arc<Node>> {
         .route(
             "/api/exchanges/{vhost}/{exchange}",
             get(exchanges::get)
-                .put(exchanges::put)
-                .delete(exchanges::delete),
+                .merge(put(exchanges::put))
+                .merge(delete(exchanges::delete)),
         )
         .route(
             "/api/exchanges/{vhost}/{exchange}/bindings/source",
@@ -445,7 +457,9 @@ fn topology() -> Router<Arc<Node>> {
         .route("/api/queues/{vhost}", get(queues::list))
         .route(
             "/api/queues/{vhost}/{queue}",
-            get(queues::get).put(queues::put).delete(queues::delete),
+            get(queues::get)
+                .merge(put(queues::put))
+                .merge(delete(queues::delete)),
         )
         .route(
             "/api/queues/quorum/{vhost}/{queue}/status",
@@ -459,11 +473,11 @@ fn topology() -> Router<Arc<Node>> {
         .route("/api/bindings/{vhost}", get(bindings::list))
         .route(
             "/api/bindings/{vhost}/e/{source}/{kind}/{destination}",
-            get(bindings::between).post(bindings::post),
+            get(bindings::between).merge(post(bindings::post)),
         )
         .route(
             "/api/bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
-            get(bindings::get).delete(bindings::delete),
+            get(bindings::get).merge(delete(bindings::delete)),
         )
 }
 
