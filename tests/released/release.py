@@ -46,7 +46,8 @@ def nodes_of(folder: Path, files: Path, data: Path | None = None, binary: Path |
     cluster = Configured(folder, files, binary)
     if data:
         with tarfile.open(data) as archive:
-            archive.extractall(folder, filter="data")
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none
+            archive.extractall(folder)
     try:
         cluster.up()
         yield cluster

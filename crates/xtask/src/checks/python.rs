@@ -24,7 +24,7 @@ pub fn environment(repository: &Repository) -> Result<PathBuf> {
     packages::ensure(&[Need {
         what: "Python with venv, for the tests",
         package: "python3-venv".to_owned(),
-        present: run::quietly("python3", &["-c", "import venv, ensurepip"]).is_some(),
+        present: interpreter().is_some(),
     }])?;
     let requirements = repository.root.join("tests/requirements.txt");
     let wanted = fs::read_to_string(&requirements)
@@ -39,13 +39,22 @@ pub fn environment(repository: &Repository) -> Result<PathBuf> {
     }
     run::visibly(
         repository
-            .command("python3")
+            .command(interpreter().context("there is no Python with venv")?)
             .args(["-m", "venv", "--clear"])
             .arg(&folder),
     )?;
     install(repository, &python, &requirements)?;
     fs::write(&stamp, wanted).with_context(|| format!("cannot write {}", stamp.display()))?;
     Ok(python)
+}
+
+/// A Python that can make environments. The system's comes first: one that is built on the spot,
+/// as by pyenv, lacks its optimisation by profile and takes a third longer.
+fn interpreter() -> Option<&'static str> {
+    let fit = "import sys, venv, ensurepip; assert sys.version_info >= (3, 11)";
+    ["/usr/bin/python3", "python3"]
+        .into_iter()
+        .find(|python| run::quietly(python, &["-c", fit]).is_some())
 }
 
 fn install(repository: &Repository, python: &Path, requirements: &Path) -> Result<()> {
