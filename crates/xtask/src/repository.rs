@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result};
 
 use crate::run::{self, EX_DATA, Stop};
-use crate::toolchain;
 
 /// Cargo's arguments that choose the release binaries.
 const SHIPPED: [&str; 9] = [
@@ -68,14 +68,15 @@ impl Repository {
             );
             return Err(Stop::error(EX_DATA, text));
         };
-        // `cargo xtask` runs from the release folder itself, wherever CARGO_TARGET_DIR puts that.
-        let beside = program
+        // xtask runs from the target folder itself, wherever CARGO_TARGET_DIR puts that.
+        let target = program
             .parent()
-            .filter(|folder| folder.ends_with("release"));
-        let binaries = beside.map_or_else(|| root.join("target/release"), Path::to_path_buf);
+            .filter(|folder| folder.ends_with("release") || folder.ends_with("debug"))
+            .and_then(Path::parent)
+            .map_or_else(|| root.join("target"), Path::to_path_buf);
         Ok(Self {
             root: root.to_path_buf(),
-            binaries,
+            binaries: target.join("release"),
         })
     }
 
@@ -86,12 +87,10 @@ impl Repository {
         command
     }
 
-    /// Cargo in the checkout's root, with the environment that RocksDB's build needs.
+    /// Cargo in the checkout's root.
     pub fn cargo(&self, arguments: &[&str]) -> Command {
         let mut command = self.command(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        command
-            .args(arguments)
-            .envs(toolchain::environment(&self.root));
+        command.args(arguments);
         // `cargo run` has set these for xtask, and ring's build watches them: it would be compiled
         // again, with all that depends on it, after each cargo command that is typed by hand.
         for (name, _) in std::env::vars_os() {
@@ -106,33 +105,36 @@ impl Repository {
     /// Builds the release binaries. Always all of them: cargo chooses the features of what they depend on for all packages that it is asked to build, and
     /// with another choice it would build half of that anew, RocksDB included.
     pub fn build(&self) -> Result<()> {
-        run::visibly(self.cargo(&["build"]).args(SHIPPED))
+        // Asked again, cargo would wait for the simulator, which is compiled in the same folder meanwhile.
+        static BUILT: AtomicBool = AtomicBool::new(false);
+        if !BUILT.load(Ordering::Relaxed) {
+            run::visibly(self.cargo(&["build"]).args(SHIPPED))?;
+            BUILT.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
-    /// Builds one of the release binaries of another checkout, with what is compiled here already.
-    /// It takes the place of this one's until [`Self::build`] is called again.
+    /// Builds one of the release binaries of another checkout, into that checkout's target folder.
     pub fn build_at(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
-        let mut cargo = self.cargo(&["build"]);
+        let target = checkout.join("target");
+        let mut cargo = self.cargo_into(&target, &["build"]);
+        cargo.args(unoptimised(checkout)?);
+        cargo.args(SHIPPED).args(["--bin", program]);
+        // From here, so that it has this checkout's settings: with its own, RocksDB and ring would be compiled again.
         cargo
-            .args(SHIPPED)
-            .args(["--bin", program])
-            .current_dir(checkout);
-        // It has to work, not to be fast. Each of its packages needs another level than ours, or
-        // cargo takes the one for the other. They are named because a setting for "*" reaches build
-        // scripts and macros, too, so that most dependencies would be compiled anew.
-        for package in packages_of(checkout)? {
-            cargo.args([
-                "--config",
-                &format!("profile.release.package.{package}.opt-level=0"),
-            ]);
-        }
-        cargo.arg("--target-dir").arg(self.target());
-        // As here, or cargo would compile RocksDB again.
-        for (variable, compiler) in [("CC", ".cargo/cc"), ("CXX", ".cargo/c++")] {
-            cargo.env(variable, self.root.join(compiler));
-        }
+            .arg("--manifest-path")
+            .arg(checkout.join("Cargo.toml"));
         run::visibly(&mut cargo)?;
-        Ok(self.binaries.join(program))
+        Ok(target.join("release").join(program))
+    }
+
+    /// Cargo for sources other than this checkout's. It takes the dependencies that are compiled
+    /// here, and puts its programs into another target folder, so that they replace none of ours.
+    pub fn cargo_into(&self, target: &Path, arguments: &[&str]) -> Command {
+        let mut cargo = self.cargo(arguments);
+        cargo.arg("--target-dir").arg(target);
+        cargo.env("CARGO_BUILD_BUILD_DIR", self.target());
+        cargo
     }
 
     /// Runs the tests of these targets.
@@ -179,6 +181,15 @@ impl Repository {
             .parent()
             .map_or_else(|| self.root.join("target"), Path::to_path_buf)
     }
+}
+
+/// Cargo's arguments that leave a checkout's own packages unoptimised in the release profile, for a
+/// program that has to work, not to be fast. Each needs another level than ours anyway, or cargo
+/// takes the one for the other. They are named because a setting for "*" reaches build scripts and
+/// macros, too, so that most dependencies would be compiled anew.
+pub fn unoptimised(checkout: &Path) -> Result<Vec<String>> {
+    let setting = |package| format!("--config=profile.release.package.{package}.opt-level=0");
+    Ok(packages_of(checkout)?.into_iter().map(setting).collect())
 }
 
 /// The names of a checkout's own packages: those in its lock file that have no source.

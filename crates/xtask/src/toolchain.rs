@@ -1,10 +1,10 @@
-//! The tools that RocksDB's build needs: a C++ compiler, libclang for its bindings, and the
-//! compiler's own headers.
+//! The tools that RocksDB's build needs: a C++ compiler, and libclang with its headers for the
+//! bindings.
 //!
-//! RocksDB takes some twelve minutes to compile on two cores. With ccache it is compiled once a machine and not once a target folder;
+//! RocksDB takes minutes to compile on two cores. With ccache it is compiled once a machine and not once a target folder;
 //! `.cargo/config.toml` makes every build use it where it is there, this module sees to it that it is.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Result;
 
@@ -19,8 +19,7 @@ pub fn ensure() -> Result<()> {
     );
     packages::ensure(&[
         Need::program("c++", "g++", "a C++ compiler, for RocksDB"),
-        // bindgen loads the newest libclang: one without its headers would break `cargo install`,
-        // which does not see the checkout's settings.
+        // bindgen loads the newest libclang: one without its headers would break the build.
         Need {
             what: "libclang's own headers",
             package: headers_of(&library),
@@ -33,38 +32,6 @@ pub fn ensure() -> Result<()> {
         },
         Need::program("ccache", "ccache", "ccache, to compile RocksDB only once"),
     ])
-}
-
-/// Environment variables for cargo beyond what `.cargo/config.toml` says.
-///
-/// Cargo rebuilds RocksDB when a variable changes that its build has read. So a variable is set only where the configuration's
-/// own value would not do: `cargo build` and `cargo xtask` then agree.
-pub fn environment(root: &Path) -> Vec<(&'static str, String)> {
-    const HEADERS: &str = "BINDGEN_EXTRA_CLANG_ARGS";
-    let configured = configured(root, HEADERS);
-    // Cargo has set the configured value for this very process; any other is the user's own.
-    let chosen = std::env::var(HEADERS)
-        .ok()
-        .filter(|value| configured.as_ref() != Some(value));
-    let Some(include) = run::quietly("cc", &["-print-file-name=include"]) else {
-        return Vec::new();
-    };
-    let wanted = format!("-I{include}");
-    if chosen.is_some() || configured.is_some_and(|value| value == wanted) {
-        return Vec::new();
-    }
-    vec![(HEADERS, wanted)]
-}
-
-/// A variable's value in the `[env]` table of `.cargo/config.toml`.
-fn configured(root: &Path, variable: &str) -> Option<String> {
-    let text = std::fs::read_to_string(root.join(".cargo/config.toml")).ok()?;
-    let table: toml::Table = text.parse().ok()?;
-    let entry = table.get("env")?.get(variable)?;
-    entry
-        .as_str()
-        .or_else(|| entry.get("value")?.as_str())
-        .map(str::to_owned)
 }
 
 /// The shared library that bindgen loads, where it looks for it.
@@ -177,19 +144,5 @@ mod tests {
         ] {
             assert!(!is_libclang(name), "{name}");
         }
-    }
-
-    #[test]
-    fn the_configured_value_is_read_in_both_forms() -> Result<()> {
-        let root = tempfile::tempdir()?;
-        std::fs::create_dir(root.path().join(".cargo"))?;
-        std::fs::write(
-            root.path().join(".cargo/config.toml"),
-            "[env]\nA = \"1\"\nB = { value = \"2\", force = false }\n",
-        )?;
-        assert_eq!(configured(root.path(), "A"), Some("1".to_owned()));
-        assert_eq!(configured(root.path(), "B"), Some("2".to_owned()));
-        assert_eq!(configured(root.path(), "C"), None);
-        Ok(())
     }
 }

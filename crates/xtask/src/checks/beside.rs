@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
 
@@ -17,7 +17,7 @@ pub struct Beside {
     name: String,
     log: PathBuf,
     child: Child,
-    began: Instant,
+    began: SystemTime,
 }
 
 impl Beside {
@@ -34,17 +34,19 @@ impl Beside {
             name: name.to_owned(),
             log,
             child,
-            began: Instant::now(),
+            began: SystemTime::now(),
         })
     }
 
-    /// When it was started.
-    pub fn began(&self) -> Instant {
-        self.began
+    /// How long it ran until its last output: it may have ended long before anybody waits for it.
+    pub fn took(&self) -> Duration {
+        let written = fs::metadata(&self.log).and_then(|log| log.modified());
+        let since = |time: SystemTime| time.duration_since(self.began).ok();
+        written.ok().and_then(since).unwrap_or_default()
     }
 
     /// Waits for its end, and shows what it has printed.
-    pub fn finish(mut self) -> Result<()> {
+    pub fn finish(&mut self) -> Result<()> {
         let result = self.wait();
         println!("{}:\n{}", self.name, fs::read_to_string(&self.log)?);
         result

@@ -66,6 +66,10 @@ pub fn lapin(repository: &Repository) -> Result<&'static Path> {
 pub fn pytest(repository: &Repository, python: &Path, tests: &str) -> Command {
     let mut pytest = repository.command(python);
     pytest.args(["-m", "pytest", tests]);
+    // Else each process compiles all that it imports, where the machine wants no bytecode among sources.
+    pytest
+        .env_remove("PYTHONDONTWRITEBYTECODE")
+        .env("PYTHONPYCACHEPREFIX", repository.target().join("bytecode"));
     for (variable, program) in [
         ("WARREN_BIN", "warren"),
         ("WARREN_XTASK", "xtask"),
@@ -98,13 +102,13 @@ fn all(repository: &Repository, pytest: impl Fn() -> Command) -> Result<()> {
         Some(one) => beside.push(("one", one)),
         None => after.push("one"),
     }
-    let beside: Vec<Beside> = beside
+    let mut beside: Vec<Beside> = beside
         .into_iter()
         .map(|(part, mut pytest)| {
             Beside::start(repository, &format!("blackbox-{part}"), &mut pytest)
         })
         .collect::<Result<_>>()?;
-    let mut results: Vec<_> = beside.into_iter().map(Beside::finish).collect();
+    let mut results: Vec<_> = beside.iter_mut().map(Beside::finish).collect();
     results.extend(after.into_iter().map(|name| run::visibly(&mut part(name))));
     results.into_iter().collect()
 }

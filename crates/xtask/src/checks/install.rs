@@ -1,8 +1,8 @@
 //! `cargo install --git`, as the manual has it: the programs are built from what git has, without
 //! the checkout's settings, and the server then runs a node.
 //!
-//! Two things differ, to take minutes instead of half an hour: Rust is not optimised, and RocksDB
-//! comes from ccache.
+//! Two things differ, to take minutes instead of half an hour: Warren's own crates are not
+//! optimised, and dependencies are taken from other steps where cargo finds them to be the same.
 
 use std::fs;
 use std::path::Path;
@@ -10,25 +10,30 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 
 use super::cluster;
-use crate::repository::Repository;
+use crate::repository::{Repository, unoptimised};
 use crate::run;
 
 pub fn check(repository: &Repository) -> Result<()> {
     let folder = repository.target().join("install");
     let origin = folder.join("origin");
     commit_into(repository, &origin)?;
-    let mut install = repository.cargo(&["install", "--locked", "--debug", "--force"]);
-    install
-        .arg(format!("--git=file://{}", origin.display()))
-        .args(["warren", "warrenctl"])
-        .arg("--root")
-        .arg(&folder)
-        .arg("--target-dir")
-        .arg(folder.join("target"))
-        .env_remove("BINDGEN_EXTRA_CLANG_ARGS")
-        .env_remove("CC")
-        .env("CXX", repository.root.join(".cargo/c++"));
-    run::visibly(&mut install)?;
+    let target = folder.join("target");
+    let mut server = repository.cargo_into(&target, &["install"]);
+    server.args(unoptimised(&repository.root)?);
+    // By itself it wants other features of its dependencies, which would take minutes to optimise.
+    let tool = repository.cargo_into(&target, &["install", "--debug"]);
+    for (mut install, program) in [(server, "warren"), (tool, "warrenctl")] {
+        install
+            .args(["--locked", "--force", program])
+            .arg(format!("--git=file://{}", origin.display()))
+            .arg("--root")
+            .arg(&folder);
+        // Cargo has set it for xtask, unless that was called by its path.
+        if std::env::var_os("CXX").is_none() {
+            install.env("CXX", repository.root.join(".cargo/c++"));
+        }
+        run::visibly(&mut install)?;
+    }
     let installed = Repository {
         root: repository.root.clone(),
         binaries: folder.join("bin"),

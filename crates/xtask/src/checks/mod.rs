@@ -16,9 +16,10 @@ mod rules;
 mod simulations;
 mod web;
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use clap::ValueEnum;
 
 use crate::repository::Repository;
@@ -74,7 +75,7 @@ enum Step {
     /// The promises of earlier releases: their stored data, commands, flags, routes, metrics and
     /// configuration.
     Released,
-    /// Compiles the simulator and the Rust client of the black-box tests.
+    /// Compiles the Rust client of the black-box tests.
     Programs,
     /// The simulator: seeds that once failed, and a hundred short ones.
     Simulate,
@@ -104,15 +105,27 @@ const QUICK: [Step; 6] = [
     Step::Clippy,
     Step::Pure,
 ];
-/// These end before anything runs side by side. Cargo lets one build at a time into a folder, and
-/// even work of the lowest priority triples latencies where processors share a core.
-const PREPARING: [Step; 3] = [Step::Released, Step::Programs, Step::Timed];
-/// Tests of real processes, which wait most of the time.
-const WAITING: [Step; 3] = [Step::Blackbox, Step::Cluster, Step::Crash];
-/// These run beside them, on the processor time that they leave.
-const BESIDE: [Step; 3] = [Step::Compile, Step::Simulate, Step::Fresh];
-/// These need what is compiled meanwhile, or the ports.
-const LAST: [Step; 4] = [Step::Unit, Step::Doc, Step::CrashFinds, Step::Install];
+/// This ends before anything runs side by side: cargo lets one build at a time into a folder.
+const FIRST: [Step; 1] = [Step::Programs];
+/// Steps in front, and those that begin beside them on the processor time that they leave, under
+/// the name of their log. The simulator begins late, so that a broken promise need not wait for it.
+const SIDE_BY_SIDE: [(&[Step], &str, &[Step]); 2] = [
+    (&[Step::Released], "compiler", &[Step::Compile]),
+    (&WAITING, "simulator", &[Step::Simulate, Step::Fresh]),
+];
+/// Tests of real processes, which wait much of the time, and what needs the ports or is compiled
+/// meanwhile.
+const WAITING: [Step; 7] = [
+    Step::Blackbox,
+    Step::Cluster,
+    Step::Crash,
+    Step::Unit,
+    Step::Doc,
+    Step::CrashFinds,
+    Step::Install,
+];
+/// Even work of the lowest priority triples latencies where processors share a core.
+const LAST: [Step; 1] = [Step::Timed];
 
 impl Step {
     fn run(self, repository: &Repository, arguments: &Arguments, limit: Limit) -> Result<()> {
@@ -141,9 +154,7 @@ impl Step {
             Self::Unit => repository.test(&["--tests"]),
             Self::Doc => repository.test(&["--doc"]),
             Self::Released => released::check(repository),
-            Self::Programs => {
-                blackbox::lapin(repository).and_then(|_| repository.build_simulator().map(drop))
-            }
+            Self::Programs => blackbox::lapin(repository).map(drop),
             Self::Simulate => simulations::fixed(repository, limit),
             Self::Cluster => cluster::check(repository),
             Self::Timed => blackbox::run(repository, &["--part", "timed"].map(String::from)),
@@ -200,6 +211,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let mut checks = Checks {
         repository: &repository,
         arguments,
+        xtask: std::env::current_exe().context("cannot tell where xtask itself is")?,
         limit: Limit::within(arguments.limit),
         times: Vec::new(),
         failures: Vec::new(),
@@ -220,6 +232,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 struct Checks<'a> {
     repository: &'a Repository,
     arguments: &'a Arguments,
+    /// This program's path, from before a build has replaced its file.
+    xtask: PathBuf,
     limit: Limit,
     times: Vec<String>,
     failures: Vec<String>,
@@ -229,21 +243,25 @@ impl Checks<'_> {
     /// All steps, those that compute beside those that wait.
     fn all(&mut self) -> Result<()> {
         self.steps(&QUICK)?;
-        self.steps(&PREPARING)?;
-        if self.is_over() {
-            return Ok(());
+        self.steps(&FIRST)?;
+        let mut begun = Vec::new();
+        let result = SIDE_BY_SIDE.iter().try_for_each(|(front, name, beside)| {
+            if !self.is_over() {
+                begun.push((name, self.beside(name, beside)?));
+            }
+            self.steps(front)
+        });
+        for (name, mut beside) in begun {
+            // A failure stays at the end of the output, where people look for it.
+            let ended = if self.is_over() {
+                beside.wait()
+            } else {
+                beside.finish()
+            };
+            self.note(name, beside.took(), ended);
         }
-        let mut simulator = self.beside(&BESIDE)?;
-        let result = self.steps(&[&WAITING[..], &LAST].concat());
-        let begin = simulator.began();
-        // A failure stays at the end of the output, where people look for it.
-        let simulated = if self.is_over() {
-            simulator.wait()
-        } else {
-            simulator.finish()
-        };
-        self.note("simulator", begin.elapsed(), simulated);
-        result
+        result?;
+        self.steps(&LAST)
     }
 
     /// These steps, one after the other.
@@ -264,17 +282,15 @@ impl Checks<'_> {
     }
 
     /// Starts steps that run while others do.
-    fn beside(&self, steps: &[Step]) -> Result<Beside> {
-        // This very file is replaced when the release binaries are built.
-        let xtask = self.repository.binaries.join("xtask");
-        let mut command = beside::idle(self.repository, xtask);
+    fn beside(&self, name: &str, steps: &[Step]) -> Result<Beside> {
+        let mut command = beside::idle(self.repository, &self.xtask);
         command.arg("test");
         command.args(steps.iter().map(|step| step.name()));
         if self.arguments.limit.is_some() {
             let left = self.limit.minutes_left(u64::from(u16::MAX));
             command.args(["--limit", &left.to_string()]);
         }
-        Beside::start(self.repository, "simulator", &mut command)
+        Beside::start(self.repository, name, &mut command)
     }
 
     fn is_over(&self) -> bool {
@@ -312,7 +328,8 @@ mod tests {
 
     #[test]
     fn without_names_every_step_is_run_once() {
-        let all = [&QUICK[..], &PREPARING, &WAITING, &BESIDE, &LAST].concat();
+        let side_by_side = SIDE_BY_SIDE.map(|(front, _, beside)| [front, beside].concat());
+        let all = [&QUICK[..], &FIRST, &side_by_side.concat(), &LAST].concat();
         for step in Step::value_variants() {
             let times = all.iter().filter(|other| *other == step).count();
             assert_eq!(times, usize::from(*step != Step::Quick), "{step:?}");
