@@ -53,7 +53,7 @@ pub struct Repository {
 }
 
 impl Repository {
-    /// Finds the checkout from the current folder upwards, or from this program's own place upwards (`target/release/xtask`).
+    /// Finds the checkout from the current folder upwards, or from this program's own place upwards (`target/debug/xtask`).
     pub fn find() -> Result<Self> {
         let here = std::env::current_dir().context("cannot tell the current folder")?;
         let program = std::env::current_exe().context("cannot tell where xtask itself is")?;
@@ -118,7 +118,7 @@ impl Repository {
     pub fn build_at(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
         let target = checkout.join("target");
         let mut cargo = self.cargo_into(&target, &["build"]);
-        cargo.args(unoptimised(checkout)?);
+        cargo.args(unoptimised(checkout, "release")?);
         cargo.args(SHIPPED).args(["--bin", program]);
         // From here, so that it has this checkout's settings: with its own, RocksDB and ring would be compiled again.
         cargo
@@ -183,13 +183,20 @@ impl Repository {
     }
 }
 
-/// Cargo's arguments that leave a checkout's own packages unoptimised in the release profile, for a
-/// program that has to work, not to be fast. Each needs another level than ours anyway, or cargo
-/// takes the one for the other. They are named because a setting for "*" reaches build scripts and
-/// macros, too, so that most dependencies would be compiled anew.
-pub fn unoptimised(checkout: &Path) -> Result<Vec<String>> {
-    let setting = |package| format!("--config=profile.release.package.{package}.opt-level=0");
-    Ok(packages_of(checkout)?.into_iter().map(setting).collect())
+/// Cargo's arguments that leave a checkout's own packages unoptimised in a profile, for a program
+/// that has to work, not to be fast. They are named because a setting for "*" reaches build scripts
+/// and macros, too, so that most dependencies would be compiled anew.
+pub fn unoptimised(checkout: &Path, profile: &str) -> Result<Vec<String>> {
+    // No profile of ours has that many units: with the same settings, cargo would take a package
+    // of that checkout for ours.
+    let settings = |package| {
+        ["opt-level=0", "codegen-units=2"]
+            .map(|setting| format!("--config=profile.{profile}.package.{package}.{setting}"))
+    };
+    Ok(packages_of(checkout)?
+        .into_iter()
+        .flat_map(settings)
+        .collect())
 }
 
 /// The names of a checkout's own packages: those in its lock file that have no source.

@@ -89,8 +89,12 @@ pub fn in_own_network(command: &Command) -> Option<Command> {
     }
     let mut inside = own(&[&format!("{up} && exec \"$@\""), "sh"]);
     inside.arg(command.get_program()).args(command.get_args());
-    let variables = command.get_envs();
-    inside.envs(variables.filter_map(|(name, value)| Some((name, value?))));
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => inside.env(name, value),
+            None => inside.env_remove(name),
+        };
+    }
     if let Some(folder) = command.get_current_dir() {
         inside.current_dir(folder);
     }
@@ -113,6 +117,15 @@ mod tests {
         if let Some(mut inside) = in_own_network(&listen) {
             assert!(inside.status()?.success());
         }
+        Ok(())
+    }
+
+    #[test]
+    fn a_network_of_ones_own_brings_no_removed_variable_back() -> Result<()> {
+        let mut lacks = Command::new("sh");
+        lacks.args(["-c", "test -z \"$HOME\""]).env_remove("HOME");
+        let mut command = in_own_network(&lacks).unwrap_or(lacks);
+        assert!(command.status()?.success());
         Ok(())
     }
 

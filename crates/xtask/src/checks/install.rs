@@ -19,9 +19,10 @@ pub fn check(repository: &Repository) -> Result<()> {
     commit_into(repository, &origin)?;
     let target = folder.join("target");
     let mut server = repository.cargo_into(&target, &["install"]);
-    server.args(unoptimised(&repository.root)?);
+    server.args(unoptimised(&repository.root, "release")?);
     // By itself it wants other features of its dependencies, which would take minutes to optimise.
-    let tool = repository.cargo_into(&target, &["install", "--debug"]);
+    let mut tool = repository.cargo_into(&target, &["install", "--debug"]);
+    tool.args(unoptimised(&repository.root, "dev")?);
     for (mut install, program) in [(server, "warren"), (tool, "warrenctl")] {
         install
             .args(["--locked", "--force", program])

@@ -39,7 +39,7 @@ pub struct Arguments {
     /// Run the steps after one that failed, too.
     #[arg(long)]
     keep_going: bool,
-    /// Minutes that all steps may take together. Only the simulator heeds it: it takes what the
+    /// Minutes that the steps before `timed` may take together. Only the simulator heeds it: it takes what the
     /// others leave, and gives up fresh seeds first.
     #[arg(long, value_name = "MINUTES")]
     limit: Option<u16>,

@@ -39,7 +39,7 @@ pub fn environment(repository: &Repository) -> Result<PathBuf> {
     }
     run::visibly(
         repository
-            .command(interpreter().context("there is no Python with venv")?)
+            .command(interpreter().context("there is no Python 3.11 or newer with venv")?)
             .args(["-m", "venv", "--clear"])
             .arg(&folder),
     )?;

@@ -33,8 +33,8 @@ fn releases(folder: &Path) -> Result<Vec<String>> {
     Ok(names.collect())
 }
 
-/// Builds the server of a release into a folder of that name, unless it is there: in today's target
-/// folder, which has most of what it depends on.
+/// Builds the server of a release into a folder of that name, unless it is there. Most of what it
+/// depends on is taken from today's build.
 fn build_server(repository: &Repository, commit: &str, into: &Path) -> Result<()> {
     let server = into.join(commit);
     if server.is_file() {
