@@ -272,10 +272,16 @@ login_from = "common_name"
         env = {key: value for key, value in os.environ.items() if not key.startswith("WARREN_")}
         env["WARREN_URL"] = f"http://{HOST}:{self[node].http}"
         env.update(environment or {})
-        result = subprocess.run([str(self.ctl), *arguments], env=env, input=text if text is not None else "", capture_output=True, text=True, timeout=60)
+        # Longer than any test lets it wait, so that it can say what it has waited for.
+        result = subprocess.run([str(self.ctl), *arguments], env=env, input=text if text is not None else "", capture_output=True, text=True, timeout=90)
         if check:
-            assert result.returncode == 0, f"warrenctl {' '.join(arguments)} ended with {result.returncode}: {result.stderr}{result.stdout}"
+            assert result.returncode == 0, f"warrenctl {' '.join(arguments)} ended with {result.returncode}: {result.stderr}{result.stdout}{self.logs()}"
         return result
+
+    def logs(self) -> str:
+        """How each node that was started is doing, and the end of its log: all that is left of a failure in CI."""
+        states = {node: node.process.poll() for node in self.nodes if node.process}
+        return "".join(f"\n--- {node.name} {'runs' if code is None else f'has ended with {code}'}\n{node.log()[-1500:]}" for node, code in states.items())
 
     def client_context(self, certificate: str | None = None, version: ssl.TLSVersion | None = None) -> ssl.SSLContext:
         """What a client needs to trust the nodes, with a certificate of its own or none."""
