@@ -13,8 +13,6 @@ use crate::simulate::simulate;
 const FRESH_MINUTES: u64 = 2;
 /// Planted bugs: seeds that are known to find them are run first, so that each takes seconds.
 const FEW_BUGS: &str = "6";
-/// After so many real minutes no further planted bug is looked for.
-const BUGS_MINUTES: &str = "2";
 /// So many must be left for planted bugs to be looked for at all.
 const BUGS_NEED_MINUTES: u64 = 2;
 
@@ -38,11 +36,16 @@ pub fn fresh(repository: &Repository, limit: Limit) -> Result<()> {
     if minutes > 0 {
         simulate(repository, &["fresh", "--minutes", &minutes.to_string()])?;
     }
-    if limit.minutes_left(BUGS_NEED_MINUTES) < BUGS_NEED_MINUTES {
+    // They have no shorter limit of their own, which would pass while others have the processor.
+    let left = limit.minutes_left(u16::MAX.into());
+    if left < BUGS_NEED_MINUTES {
         println!("no planted bugs, for lack of time; `cargo xtask test fresh` looks for them");
         return Ok(());
     }
     println!("a few planted bugs");
     let few = ["mutants", "--short", "--few", FEW_BUGS];
-    simulate(repository, &[&few[..], &["--limit", BUGS_MINUTES]].concat())
+    simulate(
+        repository,
+        &[&few[..], &["--limit", &left.to_string()]].concat(),
+    )
 }
