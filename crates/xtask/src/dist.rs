@@ -51,7 +51,6 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         return Err(Stop::error(EX_USAGE, text));
     }
     if arguments.binaries.is_none() {
-        crate::toolchain::ensure()?;
         repository.build()?;
     }
     let binaries = arguments.binaries.as_ref().unwrap_or(&repository.binaries);

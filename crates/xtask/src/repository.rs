@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context as _, Result};
 
 use crate::run::{self, EX_DATA, Stop};
+use crate::toolchain;
 
 /// Cargo's arguments that choose the release binaries.
 const SHIPPED: [&str; 9] = [
@@ -102,13 +103,19 @@ impl Repository {
         command
     }
 
+    /// Cargo for a command that compiles, with the tools that this takes installed.
+    pub fn compiler(&self, arguments: &[&str]) -> Result<Command> {
+        toolchain::ensure()?;
+        Ok(self.cargo(arguments))
+    }
+
     /// Builds the release binaries. Always all of them: cargo chooses the features of what they depend on for all packages that it is asked to build, and
     /// with another choice it would build half of that anew, RocksDB included.
     pub fn build(&self) -> Result<()> {
         // Asked again, cargo would wait for the simulator, which is compiled in the same folder meanwhile.
         static BUILT: AtomicBool = AtomicBool::new(false);
         if !BUILT.load(Ordering::Relaxed) {
-            run::visibly(self.cargo(&["build"]).args(SHIPPED))?;
+            run::visibly(self.compiler(&["build"])?.args(SHIPPED))?;
             BUILT.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -117,7 +124,7 @@ impl Repository {
     /// Builds one of the release binaries of another checkout, into that checkout's target folder.
     pub fn build_at(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
         let target = checkout.join("target");
-        let mut cargo = self.cargo_into(&target, &["build"]);
+        let mut cargo = self.compiler_into(&target, &["build"])?;
         cargo.args(unoptimised(checkout, "release")?);
         cargo.args(SHIPPED).args(["--bin", program]);
         // From here, so that it has this checkout's settings: with its own, RocksDB and ring would be compiled again.
@@ -130,22 +137,27 @@ impl Repository {
 
     /// Cargo for sources other than this checkout's. It takes the dependencies that are compiled
     /// here, and puts its programs into another target folder, so that they replace none of ours.
-    pub fn cargo_into(&self, target: &Path, arguments: &[&str]) -> Command {
-        let mut cargo = self.cargo(arguments);
+    pub fn compiler_into(&self, target: &Path, arguments: &[&str]) -> Result<Command> {
+        let mut cargo = self.compiler(arguments)?;
         cargo.arg("--target-dir").arg(target);
         cargo.env("CARGO_BUILD_BUILD_DIR", self.target());
-        cargo
+        // `cargo install` reads no `.cargo/config.toml`. Cargo has set this for xtask, unless that
+        // was called by its path.
+        if std::env::var_os("CXX").is_none() {
+            cargo.env("CXX", self.root.join(".cargo/c++"));
+        }
+        Ok(cargo)
     }
 
     /// Runs the tests of these targets.
     pub fn test(&self, targets: &[&str]) -> Result<()> {
-        let mut cargo = self.cargo(&["test", "--no-fail-fast"]);
+        let mut cargo = self.compiler(&["test", "--no-fail-fast"])?;
         run::visibly(cargo.args(tested()).args(targets))
     }
 
     /// Runs the tests of the simulator's binary on the optimised one.
     pub fn test_simulator(&self) -> Result<()> {
-        let mut cargo = self.cargo(&["test", "--test", "seeds"]);
+        let mut cargo = self.compiler(&["test", "--test", "seeds"])?;
         run::visibly(
             cargo
                 .args(tested())
@@ -155,14 +167,14 @@ impl Repository {
 
     /// Builds the simulator. Optimising it costs less than a hundred seeds gain by that.
     pub fn build_simulator(&self) -> Result<PathBuf> {
-        let mut cargo = self.cargo(&["build", "--bin", "warren-simulations"]);
+        let mut cargo = self.compiler(&["build", "--bin", "warren-simulations"])?;
         run::visibly(cargo.args(SHIPPED).args(SIMULATOR))?;
         Ok(self.binaries.join("warren-simulations"))
     }
 
     /// Builds a program that only tests use, from what they have compiled.
     pub fn build_tested(&self, program: &str) -> Result<PathBuf> {
-        let mut cargo = self.cargo(&["build"]);
+        let mut cargo = self.compiler(&["build"])?;
         cargo.args(tested()).args(["--bin", program]);
         // One test, a small one: cargo counts what tests want of dependencies only where it builds any.
         cargo.args(["--test", "simulated"]);

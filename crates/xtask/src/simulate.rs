@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use crate::repository::Repository;
-use crate::{run, toolchain};
+use crate::run;
 
 /// Arguments of the simulator.
 #[derive(Debug, clap::Args)]
@@ -21,7 +21,6 @@ pub struct Arguments {
 /// Runs the simulator.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let repository = Repository::find()?;
-    toolchain::ensure()?;
     let words: Vec<&str> = arguments.arguments.iter().map(String::as_str).collect();
     simulate(&repository, &words)
 }

@@ -5,6 +5,7 @@
 //! `.cargo/config.toml` makes every build use it where it is there, this module sees to it that it is.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
 
@@ -13,11 +14,21 @@ use crate::run;
 
 /// Installs what builds lack.
 pub fn ensure() -> Result<()> {
+    // Asking apt takes a second, and each build asks.
+    static ENSURED: AtomicBool = AtomicBool::new(false);
+    if !ENSURED.load(Ordering::Relaxed) {
+        packages::ensure(&needs())?;
+        ENSURED.store(true, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+fn needs() -> [Need; 4] {
     let (library, present) = (
         libclang_package(),
         libclang().is_some() && has_own_headers(),
     );
-    packages::ensure(&[
+    [
         Need::program("c++", "g++", "a C++ compiler, for RocksDB"),
         // bindgen loads the newest libclang: one without its headers would break the build.
         Need {
@@ -31,7 +42,7 @@ pub fn ensure() -> Result<()> {
             present,
         },
         Need::program("ccache", "ccache", "ccache, to compile RocksDB only once"),
-    ])
+    ]
 }
 
 /// The shared library that bindgen loads, where it looks for it.

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
 
+use crate::cluster::process::Record;
 use crate::repository::Repository;
 
 /// Enough for the summaries of pytest and of the simulator.
@@ -43,6 +44,16 @@ impl Beside {
         let written = fs::metadata(&self.log).and_then(|log| log.modified());
         let since = |time: SystemTime| time.duration_since(self.began).ok();
         written.ok().and_then(since).unwrap_or_default()
+    }
+
+    /// Ends it, with all that it has started. False if it had ended by itself.
+    pub fn give_up(&mut self) -> Result<bool> {
+        let Some(running) = Record::of(i32::try_from(self.child.id())?) else {
+            return Ok(false);
+        };
+        running.kill_with_descendants()?;
+        self.child.wait()?;
+        Ok(true)
     }
 
     /// Waits for its end, and shows what it has printed.
@@ -103,7 +114,10 @@ pub fn in_own_network(command: &Command) -> Option<Command> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+    use crate::cluster::process::wait_for_end;
 
     #[test]
     fn a_network_of_ones_own_has_all_ports_free() -> Result<()> {
@@ -129,20 +143,44 @@ mod tests {
         Ok(())
     }
 
+    fn start_in(target: &Path, script: &str) -> Result<Beside> {
+        let repository = Repository {
+            root: target.to_path_buf(),
+            binaries: target.join("release"),
+        };
+        let mut shell = idle(&repository, "sh");
+        Beside::start(&repository, "sh", shell.args(["-c", script]))
+    }
+
+    #[test]
+    fn what_is_given_up_leaves_no_process_behind() -> Result<()> {
+        let target = tempfile::tempdir()?;
+        let pipe = target.path().join("pid");
+        crate::run::visibly(Command::new("mkfifo").arg(&pipe))?;
+        let script = "(sleep 60 & echo $! >pid; wait) & wait";
+        let mut beside = start_in(target.path(), script)?;
+        let pid = fs::read_to_string(pipe)?.trim().parse()?;
+        let grandchild = Record::of(pid).context("it has ended by itself")?;
+        assert!(beside.give_up()?);
+        assert_eq!(wait_for_end(&[grandchild], Duration::from_secs(20)), []);
+        Ok(())
+    }
+
+    #[test]
+    fn what_has_failed_already_is_not_given_up() -> Result<()> {
+        let target = tempfile::tempdir()?;
+        let mut beside = start_in(target.path(), "false")?;
+        let running = Vec::from_iter(Record::of(i32::try_from(beside.child.id())?));
+        wait_for_end(&running, Duration::from_secs(20));
+        assert!(!beside.give_up()?);
+        assert!(beside.wait().is_err());
+        Ok(())
+    }
+
     #[test]
     fn what_fails_beside_others_fails() -> Result<()> {
         let target = tempfile::tempdir()?;
-        let repository = Repository {
-            root: target.path().to_path_buf(),
-            binaries: target.path().join("release"),
-        };
-        let start = |script: &str| {
-            Beside::start(
-                &repository,
-                "sh",
-                idle(&repository, "sh").args(["-c", script]),
-            )
-        };
+        let start = |script: &str| start_in(target.path(), script);
         assert!(start("true")?.finish().is_ok());
         let failed = start("seq 99; false")?
             .wait()

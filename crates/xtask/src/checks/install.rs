@@ -18,10 +18,10 @@ pub fn check(repository: &Repository) -> Result<()> {
     let origin = folder.join("origin");
     commit_into(repository, &origin)?;
     let target = folder.join("target");
-    let mut server = repository.cargo_into(&target, &["install"]);
+    let mut server = repository.compiler_into(&target, &["install"])?;
     server.args(unoptimised(&repository.root, "release")?);
     // By itself it wants other features of its dependencies, which would take minutes to optimise.
-    let mut tool = repository.cargo_into(&target, &["install", "--debug"]);
+    let mut tool = repository.compiler_into(&target, &["install", "--debug"])?;
     tool.args(unoptimised(&repository.root, "dev")?);
     for (mut install, program) in [(server, "warren"), (tool, "warrenctl")] {
         install
@@ -29,10 +29,6 @@ pub fn check(repository: &Repository) -> Result<()> {
             .arg(format!("--git=file://{}", origin.display()))
             .arg("--root")
             .arg(&folder);
-        // Cargo has set it for xtask, unless that was called by its path.
-        if std::env::var_os("CXX").is_none() {
-            install.env("CXX", repository.root.join(".cargo/c++"));
-        }
         run::visibly(&mut install)?;
     }
     let installed = Repository {

@@ -23,7 +23,7 @@ use anyhow::{Context as _, Result, bail};
 use clap::ValueEnum;
 
 use crate::repository::Repository;
-use crate::{run, toolchain};
+use crate::run;
 use beside::Beside;
 pub use rules::pure_packages;
 
@@ -129,12 +129,12 @@ const LAST: [Step; 1] = [Step::Timed];
 
 impl Step {
     fn run(self, repository: &Repository, arguments: &Arguments, limit: Limit) -> Result<()> {
-        let cargo = |words: &[&str]| run::visibly(&mut repository.cargo(words));
+        let cargo = |words: &[&str]| run::visibly(&mut repository.compiler(words)?);
         match self {
             Self::Quick => QUICK
                 .iter()
                 .try_for_each(|step| step.run(repository, arguments, limit)),
-            Self::Fmt => cargo(&["fmt", "--all", "--check"]),
+            Self::Fmt => run::visibly(&mut repository.cargo(&["fmt", "--all", "--check"])),
             Self::Rules => rules::check(repository),
             Self::Python => python::lint(repository),
             Self::Web => web::lint(repository),
@@ -166,10 +166,6 @@ impl Step {
         }
     }
 
-    fn builds(self) -> bool {
-        !matches!(self, Self::Fmt | Self::Rules | Self::Python | Self::Web)
-    }
-
     fn name(self) -> String {
         self.to_possible_value()
             .map(|value| value.get_name().to_owned())
@@ -197,7 +193,7 @@ impl Limit {
 
 /// Checks the fuzz targets, which are no part of the workspace: without the fuzzer, which takes a C++ compiler and a nightly Rust.
 fn fuzz_targets(repository: &Repository) -> Result<()> {
-    let mut check = repository.cargo(&["check", "--no-default-features"]);
+    let mut check = repository.compiler(&["check", "--no-default-features"])?;
     check
         .args(["--manifest-path", "crates/protocol/fuzz/Cargo.toml"])
         .arg("--target-dir")
@@ -219,7 +215,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if arguments.steps.is_empty() {
         checks.all()?;
     } else {
-        checks.steps(&arguments.steps)?;
+        checks.steps(&arguments.steps);
     }
     println!("\n{}", checks.times.join("\n"));
     if !checks.failures.is_empty() {
@@ -242,16 +238,21 @@ struct Checks<'a> {
 impl Checks<'_> {
     /// All steps, those that compute beside those that wait.
     fn all(&mut self) -> Result<()> {
-        self.steps(&QUICK)?;
-        self.steps(&FIRST)?;
+        self.steps(&QUICK);
+        self.steps(&FIRST);
         let mut begun = Vec::new();
         let result = SIDE_BY_SIDE.iter().try_for_each(|(front, name, beside)| {
             if !self.is_over() {
                 begun.push((name, self.beside(name, beside)?));
             }
-            self.steps(front)
+            self.steps(front);
+            anyhow::Ok(())
         });
         for (name, mut beside) in begun {
+            if self.is_over() && beside.give_up()? {
+                self.times.push(line(name, beside.took(), "given up"));
+                continue;
+            }
             // A failure stays at the end of the output, where people look for it.
             let ended = if self.is_over() {
                 beside.wait()
@@ -261,14 +262,12 @@ impl Checks<'_> {
             self.note(name, beside.took(), ended);
         }
         result?;
-        self.steps(&LAST)
+        self.steps(&LAST);
+        Ok(())
     }
 
     /// These steps, one after the other.
-    fn steps(&mut self, steps: &[Step]) -> Result<()> {
-        if steps.iter().any(|step| step.builds()) {
-            toolchain::ensure()?;
-        }
+    fn steps(&mut self, steps: &[Step]) {
         for step in steps {
             if self.is_over() {
                 break;
@@ -278,7 +277,6 @@ impl Checks<'_> {
             let result = step.run(self.repository, self.arguments, self.limit);
             self.note(&step.name(), begin.elapsed(), result);
         }
-        Ok(())
     }
 
     /// Starts steps that run while others do.
@@ -298,7 +296,8 @@ impl Checks<'_> {
     }
 
     fn note(&mut self, name: &str, time: Duration, result: Result<()>) {
-        self.times.push(line(name, time, result.is_ok()));
+        let outcome = if result.is_ok() { "ok" } else { "FAILED" };
+        self.times.push(line(name, time, outcome));
         if let Err(error) = result {
             eprintln!("{name}: {error:#}");
             self.failures.push(name.to_owned());
@@ -306,12 +305,8 @@ impl Checks<'_> {
     }
 }
 
-fn line(name: &str, time: Duration, good: bool) -> String {
-    format!(
-        "{name:11} {:8.1} s  {}",
-        time.as_secs_f64(),
-        if good { "ok" } else { "FAILED" }
-    )
+fn line(name: &str, time: Duration, outcome: &str) -> String {
+    format!("{name:11} {:8.1} s  {outcome}", time.as_secs_f64())
 }
 
 #[cfg(test)]

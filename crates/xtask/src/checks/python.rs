@@ -21,11 +21,6 @@ pub fn lint(repository: &Repository) -> Result<()> {
 
 /// The virtual environment's Python; made anew when the requirements have changed.
 pub fn environment(repository: &Repository) -> Result<PathBuf> {
-    packages::ensure(&[Need {
-        what: "Python with venv, for the tests",
-        package: "python3-venv".to_owned(),
-        present: interpreter().is_some(),
-    }])?;
     let requirements = repository.root.join("tests/requirements.txt");
     let wanted = fs::read_to_string(&requirements)
         .with_context(|| format!("cannot read {}", requirements.display()))?;
@@ -39,7 +34,7 @@ pub fn environment(repository: &Repository) -> Result<PathBuf> {
     }
     run::visibly(
         repository
-            .command(interpreter().context("there is no Python 3.11 or newer with venv")?)
+            .command(interpreter()?)
             .args(["-m", "venv", "--clear"])
             .arg(&folder),
     )?;
@@ -50,11 +45,16 @@ pub fn environment(repository: &Repository) -> Result<PathBuf> {
 
 /// A Python that can make environments. The system's comes first: one that is built on the spot,
 /// as by pyenv, lacks its optimisation by profile and takes a third longer.
-fn interpreter() -> Option<&'static str> {
+fn interpreter() -> Result<&'static str> {
     let fit = "import sys, venv, ensurepip; assert sys.version_info >= (3, 11)";
-    ["/usr/bin/python3", "python3"]
-        .into_iter()
-        .find(|python| run::quietly(python, &["-c", fit]).is_some())
+    let is_fit = |python: &&str| run::quietly(python, &["-c", fit]).is_some();
+    let found = || ["/usr/bin/python3", "python3"].into_iter().find(is_fit);
+    if let Some(python) = found() {
+        return Ok(python);
+    }
+    let what = "Python with venv, for the tests";
+    packages::ensure(&[Need::package("python3-venv", what)])?;
+    found().context("there is no Python 3.11 or newer with venv")
 }
 
 fn install(repository: &Repository, python: &Path, requirements: &Path) -> Result<()> {

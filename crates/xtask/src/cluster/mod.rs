@@ -22,7 +22,6 @@ use nix::sys::signal::Signal;
 
 use crate::repository::Repository;
 use crate::run::{EX_UNAVAILABLE, Stop};
-use crate::toolchain;
 use interrupt::Interrupt;
 use nodes::{Cluster, Node, USUAL_DATA};
 use process::Record;
@@ -165,7 +164,6 @@ fn recorded(node: &Node) -> Result<Record> {
 
 fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Result<()> {
     if !arguments.no_build {
-        toolchain::ensure()?;
         repository.build()?;
     }
     cluster.prepare(arguments.fresh)?;

@@ -67,19 +67,42 @@ impl Record {
             }
         }
     }
+
+    /// Kills it, and all that it has started. They have no process group of their own, which
+    /// Ctrl-C would not reach.
+    pub fn kill_with_descendants(&self) -> Result<()> {
+        // So that it starts no other child meanwhile.
+        self.signal(Signal::SIGSTOP)?;
+        let processes = fs::read_dir("/proc").context("cannot list the processes")?;
+        let pids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        let children = pids.filter(|pid| parent_of(*pid) == Some(self.pid) && self.runs());
+        let killed = children
+            .filter_map(Self::of)
+            .try_for_each(|child| child.kill_with_descendants());
+        self.signal(Signal::SIGKILL).and(killed)
+    }
 }
 
 /// The start time in a `/proc/PID/stat`, or `None` for a zombie.
 fn start_time(stat: &str) -> Option<u64> {
-    // The second field is the program's name in parentheses, and may hold anything.
-    let (_, rest) = stat.rsplit_once(')')?;
-    let fields: Vec<&str> = rest.split_whitespace().collect();
+    let fields = fields_after_name(stat)?;
     let (state, started) = (fields.first()?, fields.get(19)?);
     if ["Z", "X"].contains(state) {
         None
     } else {
         started.parse().ok()
     }
+}
+
+fn parent_of(pid: i32) -> Option<i32> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    fields_after_name(&stat)?.get(1)?.parse().ok()
+}
+
+/// The second field is the program's name in parentheses, and may hold anything.
+fn fields_after_name(stat: &str) -> Option<Vec<&str>> {
+    let (_, rest) = stat.rsplit_once(')')?;
+    Some(rest.split_whitespace().collect())
 }
 
 /// Waits until all have ended or time is up; returns those that still run.
