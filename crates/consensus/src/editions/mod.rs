@@ -47,6 +47,7 @@ use warren_transport::Hello;
 
 use crate::config::{Config, OpenError};
 use crate::entry::{Malformed, VERSION, versioned};
+use crate::log::METADATA;
 use crate::raft::{LogId, MetricsReceiver};
 use crate::wire::Note;
 use floors::Floors;
@@ -55,7 +56,6 @@ use storage::{Watched, Written};
 use witnesses::{Edition, Verdict, Witnesses};
 
 /// The known editions of all nodes' data are a record of the metadata group's log.
-const GROUP: u64 = 0;
 const RECORD: &str = "editions";
 /// The least time between two editions.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -218,7 +218,7 @@ impl Editions {
         members: BTreeMap<String, bool>,
         applied: Option<LogId>,
     ) -> Result<(), OpenError> {
-        let record = self.inner.raw.log().get_record(GROUP, RECORD)?;
+        let record = self.inner.raw.log().get_record(METADATA, RECORD)?;
         let mut state = State::default();
         if let Some(record) = record {
             (state.own, state.known) = decode(&record)?;
@@ -448,7 +448,10 @@ impl Editions {
     fn put(&self, record: Bytes) -> impl Future<Output = Result<(), StorageError>> + use<> {
         let (done, answer) = oneshot::channel();
         let done = Box::new(move |result| drop(done.send(result)));
-        self.inner.raw.log().put_record(GROUP, RECORD, record, done);
+        self.inner
+            .raw
+            .log()
+            .put_record(METADATA, RECORD, record, done);
         async { answer.await.unwrap_or(Err(StorageError::Closed)) }
     }
 }
