@@ -199,10 +199,13 @@ impl AccessControl<'_> {
             logins.known(&name, &entry, now) == Some(true) || expected.is_plainly_right(password);
         let attempt = logins.guesses.attempt(&entry, user, peer);
         let a_minute = self.node.settings().login_failures_a_minute;
-        let pause = is_right.then(|| logins.guesses.pause(attempt, a_minute, now));
-        if pause == Some(None) {
-            logins.guesses.let_in(attempt, now);
-            return Begun::Done(Ok(()));
+        let mut pause = None;
+        if is_right {
+            pause = logins.guesses.pause(attempt, a_minute, now);
+            if pause.is_none() {
+                logins.guesses.let_in(attempt, now);
+                return Begun::Done(Ok(()));
+            }
         }
         Begun::Check(Box::new(Check {
             user: name,
@@ -211,7 +214,7 @@ impl AccessControl<'_> {
             entry,
             source,
             attempt,
-            pause: pause.flatten(),
+            pause,
         }))
     }
 

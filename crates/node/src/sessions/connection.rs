@@ -102,7 +102,7 @@ async fn converse<S: AsyncRead + AsyncWrite + Unpin>(
         blocked_since: None,
         unfinished: 0,
         end: false,
-        opened: now,
+        awaited_since: now,
         last_read: now,
         last_write: now,
         closing: None,
@@ -156,7 +156,7 @@ struct Connection<S> {
     /// The client has closed its side.
     end: bool,
     /// Since when the client's part of the handshake is waited for.
-    opened: Instant,
+    awaited_since: Instant,
     last_read: Instant,
     last_write: Instant,
     /// The phase in which the connection comes to its end, and since when.
@@ -495,7 +495,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.output.delivered(session.out().len() - before);
             }
             Inbox::LoginChecked(verdict) => {
-                self.opened = Instant::now();
+                self.awaited_since = Instant::now();
                 session.login_checked(verdict, client);
             }
             Inbox::AskAgain(id) => client.ask_again(session, id),
@@ -547,7 +547,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         match self.session.phase() {
             Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open => {
-                self.opened + HANDSHAKE_DEADLINE
+                self.awaited_since + HANDSHAKE_DEADLINE
             }
             // It is the client that waits.
             Phase::Login => Instant::now() + HANDSHAKE_DEADLINE,
@@ -577,7 +577,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let now = Instant::now();
         match self.session.phase() {
             Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open
-                if now >= self.opened + HANDSHAKE_DEADLINE =>
+                if now >= self.awaited_since + HANDSHAKE_DEADLINE =>
             {
                 Some("handshake timed out".into())
             }
