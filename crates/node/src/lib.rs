@@ -23,6 +23,7 @@ mod shards;
 pub mod spans;
 #[cfg(test)]
 mod testing;
+mod told;
 mod wire;
 
 pub use access::credentials::check_argon2id;

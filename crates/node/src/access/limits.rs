@@ -8,6 +8,7 @@
 
 use crate::access::AccessControl;
 use crate::node::Node;
+use crate::told::Told;
 use crate::wire::{ToNode, Usage};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -57,6 +58,7 @@ impl Used {
 pub(crate) struct InUse {
     counts: Mutex<Counts>,
     changed: Notify,
+    told: Told<Usage>,
 }
 
 #[derive(Debug, Default)]
@@ -227,10 +229,8 @@ impl AccessControl<'_> {
 
     /// Tells a node that is linked now.
     pub(crate) fn tell_usage(self, peer: NodeId) {
-        let usage = self.limited_usage();
-        if usage != Usage::default() {
-            self.node.send_to_node(peer, ToNode::Usage(usage));
-        }
+        let to_peer = |usage: &Usage| self.node.send_to_node(peer, ToNode::Usage(usage.clone()));
+        self.node.access.in_use.told.repeat(to_peer);
     }
 
     fn limited_usage(self) -> Usage {
@@ -243,19 +243,18 @@ impl AccessControl<'_> {
 
 /// Tells the other nodes what changes, until the node stops.
 pub(crate) async fn tell(node: Arc<Node>) {
-    let mut told = Usage::default();
     loop {
         node.access.in_use.changed.notified().await;
         if node.is_stopping() {
             return;
         }
-        let usage = node.access().limited_usage();
-        if usage != told {
+        let to_all = |usage: &Usage| {
             for peer in node.linked() {
                 node.send_to_node(peer, ToNode::Usage(usage.clone()));
             }
-            told = usage;
-        }
+        };
+        let now = || node.access().limited_usage();
+        node.access.in_use.told.update(now, to_all);
         tokio::time::sleep(TELL_PAUSE).await;
     }
 }

@@ -101,9 +101,28 @@ impl Drop for Reattaching {
 
 /// A shard has a leader: itself announced it. Tells the sessions.
 pub(crate) fn announced(node: &Arc<Node>, shard: ShardId, leader: KnownLeader) {
-    if !node.leaders().note(shard, leader) {
-        return;
+    if node.leaders().note(shard, leader) {
+        tell_sessions(node, shard, leader);
     }
+}
+
+/// This node leads a shard: says so everywhere.
+pub(crate) fn announce(node: &Arc<Node>, shard: ShardId, term: u64) {
+    let leader = KnownLeader {
+        term,
+        node: node.id(),
+    };
+    // Before the look at the links: one that comes up behind it is told only what is noted.
+    let is_latest = node.leaders().note(shard, leader);
+    for peer in node.linked() {
+        node.send_to_node(peer, ToNode::Leads { shard, term });
+    }
+    if is_latest {
+        tell_sessions(node, shard, leader);
+    }
+}
+
+fn tell_sessions(node: &Arc<Node>, shard: ShardId, leader: KnownLeader) {
     let token = Arc::new(Reattaching {
         node: Arc::downgrade(node),
         shard,
@@ -112,25 +131,26 @@ pub(crate) fn announced(node: &Arc<Node>, shard: ShardId, leader: KnownLeader) {
     node.tell_sessions_of_leader(&token);
 }
 
-/// This node leads a shard: says so everywhere.
-pub(crate) fn announce(node: &Arc<Node>, shard: ShardId, term: u64) {
-    let leads = ToNode::Leads { shard, term };
-    for peer in node.linked() {
-        node.send_to_node(peer, leads.clone());
-    }
-    announced(
-        node,
-        shard,
-        KnownLeader {
-            term,
-            node: node.id(),
-        },
-    );
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{self, DEADLINE};
+    use std::time::Instant;
+
+    #[tokio::test]
+    async fn a_link_that_comes_up_during_an_announcement_finds_the_leader() {
+        let (node, led) = (testing::start().await, (ShardId(0), 99));
+        let is_noted = || node.leaders().of(node.id()) == [led];
+        std::thread::scope(|scope| {
+            let _coming_up = node.linked.write();
+            scope.spawn(|| announce(&node, led.0, led.1));
+            let until = Instant::now() + DEADLINE;
+            while !is_noted() {
+                assert!(Instant::now() < until, "the links were looked at first");
+                std::thread::yield_now();
+            }
+        });
+    }
 
     #[test]
     fn later_terms_win_and_only_the_one_who_resigns_goes() {

@@ -8,6 +8,7 @@ pub(crate) mod watermarks;
 
 use crate::node::Node;
 use crate::sessions::connection::Inbox;
+use crate::told::Told;
 use crate::wire::ToNode;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -57,6 +58,7 @@ impl Low {
 pub(crate) struct AlarmState {
     any: AtomicBool,
     state: Mutex<State>,
+    told: Told<Low>,
 }
 
 #[derive(Debug, Default)]
@@ -119,17 +121,13 @@ impl Alarms<'_> {
 
     /// This node has become low on something, or is not any more.
     pub(crate) fn set_low(self, change: impl FnOnce(&mut Low)) {
-        let (mut before, mut after) = (Low::default(), Low::default());
-        let changed = self.node.alarm_state.change(|state| {
-            before = state.own;
-            change(&mut state.own);
-            after = state.own;
-        });
-        if before != after {
+        let changed = self.node.alarm_state.change(|state| change(&mut state.own));
+        let to_all = |low: &Low| {
             for peer in self.node.linked() {
-                self.node.send_to_node(peer, says(after));
+                self.node.send_to_node(peer, says(*low));
             }
-        }
+        };
+        self.node.alarm_state.told.update(|| self.low(), to_all);
         self.block_or_unblock(changed);
     }
 
@@ -146,10 +144,8 @@ impl Alarms<'_> {
 
     /// Tells a node that is linked now.
     pub(crate) fn tell_alarms(self, peer: NodeId) {
-        let low = self.low();
-        if low.any() {
-            self.node.send_to_node(peer, says(low));
-        }
+        let to_peer = |low: &Low| self.node.send_to_node(peer, says(*low));
+        self.node.alarm_state.told.repeat(to_peer);
     }
 
     fn block_or_unblock(self, changed: Option<Option<&'static str>>) {
