@@ -248,11 +248,7 @@ pub(crate) async fn tell(node: Arc<Node>) {
         if node.is_stopping() {
             return;
         }
-        let to_all = |usage: &Usage| {
-            for peer in node.linked() {
-                node.send_to_node(peer, ToNode::Usage(usage.clone()));
-            }
-        };
+        let to_all = |usage: &Usage| node.send_to_linked(&ToNode::Usage(usage.clone()));
         let now = || node.access().limited_usage();
         node.access.in_use.told.update(now, to_all);
         tokio::time::sleep(TELL_PAUSE).await;

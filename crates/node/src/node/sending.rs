@@ -45,6 +45,13 @@ impl Node {
         }
     }
 
+    /// Sends a message to each node that is linked now.
+    pub(crate) fn send_to_linked(self: &Arc<Self>, message: &ToNode) {
+        for peer in self.linked() {
+            self.send_to_node(peer, message.clone());
+        }
+    }
+
     pub(super) fn from_node(self: &Arc<Self>, from: NodeId, message: ToNode) {
         match message {
             ToNode::Leads { shard, term } => {

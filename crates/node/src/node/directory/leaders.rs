@@ -114,9 +114,7 @@ pub(crate) fn announce(node: &Arc<Node>, shard: ShardId, term: u64) {
     };
     // Before the look at the links: one that comes up behind it is told only what is noted.
     let is_latest = node.leaders().note(shard, leader);
-    for peer in node.linked() {
-        node.send_to_node(peer, ToNode::Leads { shard, term });
-    }
+    node.send_to_linked(&ToNode::Leads { shard, term });
     if is_latest {
         tell_sessions(node, shard, leader);
     }

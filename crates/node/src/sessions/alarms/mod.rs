@@ -122,11 +122,7 @@ impl Alarms<'_> {
     /// This node has become low on something, or is not any more.
     pub(crate) fn set_low(self, change: impl FnOnce(&mut Low)) {
         let changed = self.node.alarm_state.change(|state| change(&mut state.own));
-        let to_all = |low: &Low| {
-            for peer in self.node.linked() {
-                self.node.send_to_node(peer, says(*low));
-            }
-        };
+        let to_all = |low: &Low| self.node.send_to_linked(&says(*low));
         self.node.alarm_state.told.update(|| self.low(), to_all);
         self.block_or_unblock(changed);
     }
