@@ -10,7 +10,7 @@ export type Page<T> = {
   filtered_count: number;
   total_count: number;
   /** The page's own: why the node has refused the search. */
-  refusal?: string;
+  errorMessage?: string;
 };
 export type Session = {
   name: string;
@@ -19,7 +19,7 @@ export type Session = {
   cluster_name: string;
   vhosts: { name: string; declares: boolean }[];
 };
-export type Permitted = Record<"configure" | "write" | "read", string[]>;
+export type AllowedNames = Record<"configure" | "write" | "read", string[]>;
 
 export type Totals = {
   messages?: number;
@@ -36,12 +36,12 @@ export type Overview = {
   listeners?: Listener[];
 };
 export type Listener = { node: string; protocol: string; port: number };
-export type Figures = Record<"publish" | "deliver" | "ready" | "unacked", number>;
-export type Sample = Figures & { age_ms: number };
+export type Metrics = Record<"publish" | "deliver" | "ready" | "unacked", number>;
+export type Sample = Metrics & { age_ms: number };
 export type Load = { processors_used: number; round_trips_ms: Record<string, number> };
 export type History = {
   samples: Sample[];
-  busiest: (Named & Figures & { consumers: number })[];
+  busiest: (Named & Metrics & { consumers: number })[];
   loads: Record<string, Load | undefined>;
 };
 /** A node that is not running has only the first three. */
@@ -87,7 +87,7 @@ export type Replicas = {
   lags: Record<string, number | undefined>;
 };
 
-export type Declared = Named & {
+export type QueueOrExchange = Named & {
   type: string;
   durable: boolean;
   auto_delete: boolean;
@@ -99,12 +99,12 @@ export type Declared = Named & {
   effective_policy_definition?: Fields;
   message_stats?: Stats;
 };
-export type Rule = {
+export type QueueSetting = {
   key: string;
   value: unknown;
   source: "argument" | "policy" | "operator_policy";
 };
-export type Queue = Declared &
+export type Queue = QueueOrExchange &
   Totals & {
     state: string;
     node: string | null;
@@ -116,7 +116,7 @@ export type Queue = Declared &
     messages_delayed?: number;
     messages_dead_lettering?: number;
     oldest_message_age_ms?: number;
-    rules?: Rule[];
+    rules?: QueueSetting[];
     consumer_details?: Consumer[];
   };
 export type Message = {
@@ -130,8 +130,8 @@ export type Message = {
   age_ms: number;
   reason?: string;
 };
-export type Handled = { messages: number; more: boolean };
-export type Returned = Handled & Record<"queues" | "missing", Record<string, number>>;
+export type BulkResult = { messages: number; more: boolean };
+export type ReturnResult = BulkResult & Record<"queues" | "missing", Record<string, number>>;
 export type Binding = {
   vhost: string;
   source: string;
@@ -206,7 +206,7 @@ export type Preview = {
   items: { name: string; kind: string; outranked_by: string | null }[];
 };
 export type Limits = { vhost?: string; user?: string; value: Record<string, number> };
-export type Imported = Fields & {
+export type ImportReport = Fields & {
   creates: Record<string, number>;
   changes: Record<string, number>;
   changed_users: { name: string; changes: string[] }[];
@@ -214,7 +214,7 @@ export type Imported = Fields & {
 };
 export type Log = { node: string; lines: { text: string }[]; next: number; lost: number };
 
-export type End = {
+export type Destination = {
   name: string;
   is_exchange: boolean;
   bindings: number;
@@ -228,10 +228,10 @@ export type Source = {
   alternate: string | null;
   rate: number;
   end_count: number;
-  ends: End[];
+  ends: Destination[];
 };
 export type Topology = { binding_count: number; exchange_count: number; exchanges: Source[] };
-export type Verdict = {
+export type BindingMatch = {
   matched: boolean;
   why: string;
   destination: string;
@@ -243,7 +243,7 @@ export type Step = {
   exchange: string;
   type: string;
   via: string | { alternate_of?: string };
-  bindings: Verdict[];
+  bindings: BindingMatch[];
   alternate: string | null;
   alternate_outcome: string | null;
 };

@@ -3,7 +3,7 @@
 /** @typedef {Record<string, string | number | boolean | string[] | null | undefined>} Query */
 
 /** The node gives up after 15 s, and after 120 s for definitions. */
-const [PATIENCE_MS, DEFINITIONS_PATIENCE_MS] = [20_000, 130_000];
+const [TIMEOUT_MS, DEFINITIONS_TIMEOUT_MS] = [20_000, 130_000];
 
 export const token = {
   key: "warren.token",
@@ -23,7 +23,7 @@ export const token = {
 export const isAddressable = (name) => !["", ".", ".."].includes(name);
 
 /** An answer other than success. */
-export class Refusal extends Error {
+export class ApiError extends Error {
   /** @param {number} status @param {string} reason */
   constructor(status, reason) {
     super(reason);
@@ -56,25 +56,25 @@ export function search(query) {
  * @returns {Promise<Response>}
  */
 export async function send(method, target, body, headers) {
-  const shown = token.get();
-  const patience = target.startsWith("definitions") ? DEFINITIONS_PATIENCE_MS : PATIENCE_MS;
+  const sentToken = token.get();
+  const timeoutMs = target.startsWith("definitions") ? DEFINITIONS_TIMEOUT_MS : TIMEOUT_MS;
   const response = await fetch(`api/${target}`, {
     method,
     body: body instanceof Blob ? body : JSON.stringify(body),
-    headers: { authorization: `Bearer ${shown}`, "x-requested-with": "warren", ...headers },
+    headers: { authorization: `Bearer ${sentToken}`, "x-requested-with": "warren", ...headers },
     cache: "no-store",
-    signal: AbortSignal.timeout(patience),
+    signal: AbortSignal.timeout(timeoutMs),
   }).catch(() => {
     throw new Error("The node does not answer.");
   });
   if (response.ok) return response;
   // A missing permission has the same status as a login that has ended.
-  if (response.status === 401 && shown === token.get()) {
+  if (response.status === 401 && sentToken === token.get()) {
     if (target !== "session") await send("GET", "session");
     else if (method !== "POST") token.drop();
   }
-  const answer = await response.json().catch(() => ({}));
-  throw new Refusal(response.status, answer.reason ?? `The answer was ${response.status}.`);
+  const errorBody = await response.json().catch(() => ({}));
+  throw new ApiError(response.status, errorBody.reason ?? `The answer was ${response.status}.`);
 }
 
 /** @template T @param {string} target @param {Query} query @returns {Promise<T>} */
@@ -88,7 +88,7 @@ export async function exists(target) {
     await get(target);
     return true;
   } catch (error) {
-    if (error instanceof Refusal && error.status === 404) return false;
+    if (error instanceof ApiError && error.status === 404) return false;
     throw error;
   }
 }
@@ -103,8 +103,8 @@ export async function post(target, body = {}) {
  * @param {string} target @param {object} body
  */
 export async function put(target, body) {
-  const idle = (await send("PUT", target, body)).headers.get("warren-without-effect");
-  const names = idle?.split(",").map(decodeURIComponent).join(", ");
+  const ignored = (await send("PUT", target, body)).headers.get("warren-without-effect");
+  const names = ignored?.split(",").map(decodeURIComponent).join(", ");
   return names ? `Saved, but without effect: ${names}` : "Saved.";
 }
 

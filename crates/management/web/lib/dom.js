@@ -55,18 +55,18 @@ function nodes(content) {
  */
 export function update(parent, ...content) {
   const [present, wanted] = [[...parent.childNodes], nodes(content)];
-  for (const [place, fresh] of wanted.entries()) {
-    const old = present[place];
+  for (const [index, fresh] of wanted.entries()) {
+    const old = present[index];
     if (!old) parent.append(fresh);
     else if (old.nodeName !== fresh.nodeName) old.replaceWith(fresh);
-    else if (old instanceof Element && fresh instanceof Element) adapt(old, fresh);
+    else if (old instanceof Element && fresh instanceof Element) patch(old, fresh);
     else if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
   }
   for (const old of present.slice(wanted.length)) old.remove();
 }
 
 /** @param {Element} old @param {Element} fresh */
-function adapt(old, fresh) {
+function patch(old, fresh) {
   // Once somebody has chosen an option, its attribute no longer selects it.
   if (old instanceof HTMLOptionElement && !old.defaultSelected && fresh.hasAttribute("selected"))
     old.selected = true;
@@ -87,8 +87,9 @@ function adapt(old, fresh) {
 
 /**
  * A handler for the value of a field.
- * @param {(value: string) => void} take
+ * @param {(value: string) => void} handler
  */
-export function withValue(take) {
-  return (/** @type {Event} */ event) => take(/** @type {HTMLInputElement} */ (event.target).value);
+export function withValue(handler) {
+  return (/** @type {Event} */ event) =>
+    handler(/** @type {HTMLInputElement} */ (event.target).value);
 }

@@ -3,14 +3,15 @@
 /** @import { Stats } from "../api.js" */
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
-const fine = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+const oneDecimal = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 export const compact = new Intl.NumberFormat("en", { notation: "compact" }).format;
 
 /** @param {number | undefined} value */
-export const number = (value) => (value == null ? "–" : (value < 10 ? fine : whole).format(value));
+export const number = (value) =>
+  value == null ? "–" : (value < 10 ? oneDecimal : whole).format(value);
 
 /** @param {number} count @param {string} noun */
-export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+export const pluralize = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 
 /** @param {Stats | undefined} stats @param {string} name */
 export const rate = (stats, name) => stats?.[`${name}_details`]?.rate ?? 0;
@@ -37,12 +38,12 @@ export const reason = (error) => (error instanceof Error ? error.message : Strin
 
 /**
  * Cuts the middle out: names mostly differ at their ends.
- * @param {string} text @param {number} most
+ * @param {string} text @param {number} maxLength
  */
-export function shortened(text, most) {
-  const [letters, half] = [[...text], Math.floor(most / 2)];
-  if (letters.length <= most) return text;
-  return `${letters.slice(0, half).join("")}…${letters.slice(1 - half).join("")}`;
+export function shortened(text, maxLength) {
+  const [chars, half] = [[...text], Math.floor(maxLength / 2)];
+  if (chars.length <= maxLength) return text;
+  return `${chars.slice(0, half).join("")}…${chars.slice(1 - half).join("")}`;
 }
 
 /** @param {string} name The default exchange has this name in paths and permissions. */

@@ -1,6 +1,6 @@
 // The user, its rights, and the virtual host that it looks at.
 
-/** @import { Permitted, Session } from "../api.js" */
+/** @import { AllowedNames, Session } from "../api.js" */
 import { get, path, send, token } from "./api.js";
 
 /** @type {Session} */
@@ -28,7 +28,7 @@ export function has(tag) {
   return session.tags.includes(tag) || session.tags.includes("administrator");
 }
 
-/** @param {string} vhost @param {string[]} names @returns {Promise<Permitted>} */
+/** @param {string} vhost @param {string[]} names @returns {Promise<AllowedNames>} */
 export function permitted(vhost, names) {
   return get(path`session/permissions/${vhost}`, { name: [...new Set(names)] });
 }

@@ -7,7 +7,7 @@
  * majority of its replicas, serves nothing meanwhile.
  * @param {Ring} ring @returns {Placement[]}
  */
-export function served({ members, placements }) {
+export function effectivePlacements({ members, placements }) {
   const up = namesUp(members);
   return placements.map((placement) => {
     const { leader, replicas } = placement;
@@ -27,7 +27,7 @@ export const isMajority = (up, group) =>
  * Whether a node has a replica of a shard that lacks its majority.
  * @param {Ring | undefined} ring @param {string} node
  */
-export function isAwaited(ring, node) {
+export function isNeededForQuorum(ring, node) {
   const up = namesUp(ring?.members ?? []);
   return !!ring?.placements.some(
     ({ replicas }) => replicas?.includes(node) && !isMajority(up, replicas),
@@ -35,13 +35,14 @@ export function isAwaited(ring, node) {
 }
 
 /** @param {Ring | undefined} ring Only monitors see it. */
-export const unled = (ring) => (ring ? served(ring).filter(({ leader }) => !leader).length : 0);
+export const leaderlessCount = (ring) =>
+  ring ? effectivePlacements(ring).filter(({ leader }) => !leader).length : 0;
 
 /**
  * A node counts as drained from the operator's word on, long before it may be stopped.
  * @param {Ring | undefined} ring @param {string} node
  */
-export function holdsShards(ring, node) {
+export function hostsShards(ring, node) {
   const isThere = (/** @type {Placement} */ { leader, replicas }) =>
     leader === node || replicas?.includes(node);
   return !!ring && (ring.placements.some(isThere) || ring.moves.some(({ from }) => from === node));

@@ -1,7 +1,7 @@
 // The base of all views: loads, draws, and does so again while somebody looks.
 
 /** @import { Content } from "./dom.js" */
-import { Refusal } from "./api.js";
+import { ApiError } from "./api.js";
 import { h, update } from "./dom.js";
 import { reason } from "./format.js";
 
@@ -23,7 +23,7 @@ export class View extends HTMLElement {
   #loadedAt = new Date();
   #timer = 0;
   /** An answer counts only if no newer question was asked. */
-  #turn = 0;
+  #requestId = 0;
 
   /** @param {string[]} names @param {URLSearchParams} query */
   constructor(names, query) {
@@ -54,13 +54,13 @@ export class View extends HTMLElement {
 
   #cancel() {
     clearTimeout(this.#timer);
-    return ++this.#turn;
+    return ++this.#requestId;
   }
 
   async refresh() {
-    const [turn, begun] = [this.#cancel(), performance.now()];
+    const [requestId, startedAt] = [this.#cancel(), performance.now()];
     const [outcome] = await Promise.allSettled([this.load()]);
-    if (turn !== this.#turn) return;
+    if (requestId !== this.#requestId) return;
     if (outcome.status === "fulfilled") {
       [this.#data, this.#failure, this.#loadedAt] = [outcome.value, undefined, new Date()];
     } else {
@@ -68,18 +68,19 @@ export class View extends HTMLElement {
       if (statusOf(this.#failure) === 404) this.#data = undefined;
     }
     // A node that takes long is asked less often.
-    const pause = Math.max(this.periodMs, Math.min(15_000, 3 * (performance.now() - begun)));
+    const pause = Math.max(this.periodMs, Math.min(15_000, 3 * (performance.now() - startedAt)));
     this.#timer = setTimeout(() => document.hidden || this.refresh(), pause);
     this.draw();
   }
 
   draw() {
     const [data, failure] = [this.#data, this.#failure];
-    if (statusOf(failure) === 404) return update(this, absence(reason(failure)));
+    if (statusOf(failure) === 404) return update(this, notFound(reason(failure)));
     if (data) {
       const age = `The view is from ${this.#loadedAt.toLocaleTimeString()}. Trying again.`;
-      update(this, !!failure && trouble(failure, age), this.render(data));
-    } else if (failure) update(this, h("h1", "", this.caption), trouble(failure, "Trying again."));
+      update(this, !!failure && errorNotice(failure, age), this.render(data));
+    } else if (failure)
+      update(this, h("h1", "", this.caption), errorNotice(failure, "Trying again."));
     else update(this, h("p", "loading", "Loading…"));
   }
 
@@ -87,33 +88,33 @@ export class View extends HTMLElement {
    * Changes the view's state, which stands in its address so that it can be passed on.
    * @param {Record<string, string>} changes
    */
-  choose(changes, delayMs = 0) {
-    this.record(changes);
+  setQuery(changes, delayMs = 0) {
+    this.updateUrl(changes);
     this.#cancel();
     this.#timer = setTimeout(() => this.refresh(), delayMs);
   }
 
   /** @param {Record<string, string>} changes For the address only: nothing is loaded. */
-  record(changes) {
+  updateUrl(changes) {
     for (const [name, value] of Object.entries(changes)) {
       if (value) this.query.set(name, value);
       else this.query.delete(name);
     }
-    const [place] = location.hash.split("?");
-    history.replaceState(null, "", this.query.size ? `${place}?${this.query}` : place);
+    const [hashPath] = location.hash.split("?");
+    history.replaceState(null, "", this.query.size ? `${hashPath}?${this.query}` : hashPath);
   }
 }
 
 /** @param {unknown} failure */
-const statusOf = (failure) => failure instanceof Refusal && failure.status;
+const statusOf = (failure) => failure instanceof ApiError && failure.status;
 
 const sectionName = () => location.hash.slice(2).split(/[/?]/)[0];
 
-/** @param {unknown} failure @param {string} outlook */
-function trouble(failure, outlook) {
+/** @param {unknown} failure @param {string} retryNote */
+function errorNotice(failure, retryNote) {
   const alert = { class: "notice bad", role: "alert" };
   if (statusOf(failure) !== 503)
-    return h("div", alert, h("strong", "", reason(failure)), h("p", "", outlook));
+    return h("div", alert, h("strong", "", reason(failure)), h("p", "", retryNote));
   const overview = h("a", { href: address("") }, "overview");
   return h(
     "div",
@@ -123,17 +124,17 @@ function trouble(failure, outlook) {
       "p",
       "",
       sectionName() && ["The ", overview, " says what is wrong and what to do. "],
-      outlook,
+      retryNote,
     ),
     h("small", "", `The node says: ${reason(failure)}.`),
   );
 }
 
-/** @param {string} why Objects come and go with their clients: that is no fault of the node. */
-function absence(why) {
+/** @param {string} cause Objects come and go with their clients: that is no fault of the node. */
+function notFound(cause) {
   return [
     h("h1", "", "Not there"),
-    h("p", { role: "alert" }, `The node says: ${why}.`),
+    h("p", { role: "alert" }, `The node says: ${cause}.`),
     h("p", "", h("a", { class: "button", href: address(sectionName()) }, "Back to the list")),
   ];
 }

@@ -1,11 +1,11 @@
 // The bindings of a queue or an exchange, with binding and unbinding.
 
-/** @import { Binding, Page, Permitted } from "../api.js" */
+/** @import { Binding, Page, AllowedNames } from "../api.js" */
 /** @import { View } from "../lib/view.js" */
 import { path, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { exchangeName } from "../lib/format.js";
-import { ask, destroyButton } from "./dialog.js";
+import { destroyButton, openDialog } from "./dialog.js";
 import { input, pairsField, readPairs, select } from "./fields.js";
 import { Listing } from "./listing.js";
 import { badge, button, card, code, exchangeLink, link, pairs } from "./widgets.js";
@@ -15,7 +15,7 @@ export const namesIn = (page) => page.items.flatMap((b) => [b.source, b.destinat
 
 export class Bindings {
   /**
-   * @param {Pick<View<unknown>, "names" | "query" | "choose">} view
+   * @param {Pick<View<unknown>, "names" | "query" | "setQuery">} view
    * @param {"queue" | "source" | "destination"} role The part that the view's object has in them.
    */
   constructor(view, role) {
@@ -32,18 +32,18 @@ export class Bindings {
     return this.listing.load(path`exchanges/${vhost}/${name}/bindings/${role}`);
   }
 
-  /** @param {string} title @param {Page<Binding>} page @param {Permitted} may */
-  card(title, page, may) {
+  /** @param {string} title @param {Page<Binding>} page @param {AllowedNames} allowed */
+  card(title, page, allowed) {
     const isSource = this.role === "source";
     const binds =
-      may[isSource ? "read" : "write"].includes(this.name) && this.name !== "amq.default";
+      allowed[isSource ? "read" : "write"].includes(this.name) && this.name !== "amq.default";
     const body = this.listing.table(page, "bindings", [
       isSource
         ? { title: "To", cell: (b) => destination(b.vhost, b) }
         : { title: "From", cell: (b) => exchangeLink(b.vhost, b.source) },
       { title: "Key", cell: (b) => code(b.routing_key) },
       { title: "Arguments", cell: (b) => pairs(b.arguments) },
-      { title: "", cell: (b) => unbindButton(b, may), end: true },
+      { title: "", cell: (b) => unbindButton(b, allowed), end: true },
     ]);
     return card(title, body, this.listing.pager(page), binds && button("Bind", () => this.#bind()));
   }
@@ -60,7 +60,7 @@ export class Bindings {
             ]),
           ]
         : input("From exchange", "from", { required: true });
-    ask({
+    openDialog({
       title: `Bind “${name}”`,
       verb: "Bind",
       body: [
@@ -83,10 +83,11 @@ export function destination(vhost, { destination, destination_type: kind }) {
   return h("span", "row", link(`${kind}s`, vhost, destination), kind === "exchange" && badge(kind));
 }
 
-/** @param {Binding} binding @param {Permitted} may */
-function unbindButton(binding, may) {
+/** @param {Binding} binding @param {AllowedNames} allowed */
+function unbindButton(binding, allowed) {
   const { vhost, source, destination, destination_type, routing_key, properties_key } = binding;
-  if (!source || !may.read.includes(source) || !may.write.includes(destination)) return false;
+  if (!source || !allowed.read.includes(source) || !allowed.write.includes(destination))
+    return false;
   return destroyButton(
     "Unbind",
     `“${destination}” from “${exchangeName(source)}”`,

@@ -1,6 +1,6 @@
 // Ten minutes of some figures as lines. The pointer or the arrow keys read single samples.
 
-/** @import { Figures, Sample } from "../api.js" */
+/** @import { Metrics, Sample } from "../api.js" */
 import { fill, h, svg, update } from "../lib/dom.js";
 import { compact, number } from "../lib/format.js";
 
@@ -9,7 +9,7 @@ const STEP_MS = 5000;
 /** Samples further apart are not joined: nothing is known of the time between them. */
 const GAP_MS = 8000;
 
-/** @typedef {{samples: Sample[], series: {key: keyof Figures, label: string}[]}} Plot */
+/** @typedef {{samples: Sample[], series: {key: keyof Metrics, label: string}[]}} Plot */
 
 /** @param {Plot} plot */
 export function chart(plot) {
@@ -51,7 +51,7 @@ class Chart extends HTMLElement {
   #draw() {
     const { series } = this.#plot;
     const samples = this.#plot.samples.filter(({ age_ms }) => age_ms <= SPAN_MS);
-    const top = ceiling(Math.max(0, ...series.flatMap(({ key }) => samples.map((s) => s[key]))));
+    const top = axisMax(Math.max(0, ...series.flatMap(({ key }) => samples.map((s) => s[key]))));
     const age = this.#pointedAgeMs ?? Infinity;
     const pointed = samples.find(({ age_ms }) => Math.abs(age_ms - age) <= STEP_MS * 0.6);
     const lines = series.map(({ key }) =>
@@ -88,10 +88,10 @@ class Chart extends HTMLElement {
 /** @param {Sample} sample */
 const x = (sample) => (100 - (100 * sample.age_ms) / SPAN_MS).toFixed(2);
 
-/** @param {number} most The answer is round, and so is its half. */
-function ceiling(most) {
-  const unit = 10 ** Math.floor(Math.log10(Math.max(most, 1)));
-  return unit * ([2, 4, 6, 8].find((times) => times * unit >= most) ?? 10);
+/** @param {number} maxValue The answer is round, and so is its half. */
+function axisMax(maxValue) {
+  const unit = 10 ** Math.floor(Math.log10(Math.max(maxValue, 1)));
+  return unit * ([2, 4, 6, 8].find((times) => times * unit >= maxValue) ?? 10);
 }
 
 /** @param {number} share @param {number} top */
@@ -107,14 +107,14 @@ function gridLine(share, top) {
 function runs(samples) {
   /** @type {Sample[][]} */
   const all = [];
-  for (const [place, sample] of samples.entries()) {
-    if (!place || samples[place - 1].age_ms - sample.age_ms > GAP_MS) all.push([]);
+  for (const [index, sample] of samples.entries()) {
+    if (!index || samples[index - 1].age_ms - sample.age_ms > GAP_MS) all.push([]);
     all.at(-1)?.push(sample);
   }
   return all;
 }
 
-/** @param {Sample[]} run @param {keyof Figures} key @param {number} top */
+/** @param {Sample[]} run @param {keyof Metrics} key @param {number} top */
 function line(run, key, top) {
   const d = `M${run.map((s) => `${x(s)} ${(100 - (100 * s[key]) / top).toFixed(2)}`).join("L")}h0`;
   return [

@@ -12,7 +12,7 @@ import { button } from "./widgets.js";
 const TOAST_MS = 6000;
 
 /**
- * @typedef {object} Question
+ * @typedef {object} DialogOptions
  * @property {string} title
  * @property {Content} body
  * @property {string} verb
@@ -21,10 +21,10 @@ const TOAST_MS = 6000;
  * @property {(values: Record<string, string>) => Promise<Content>} [preview] Follows the typing.
  */
 
-/** @param {Question} question */
-export function ask({ title, body, verb, destroys, act, preview }) {
+/** @param {DialogOptions} question */
+export function openDialog({ title, body, verb, destroys, act, preview }) {
   const failure = h("p", { class: "failure", role: "alert" });
-  const outlook = h("div", { class: "preview", "aria-live": "polite" });
+  const previewArea = h("div", { class: "preview", "aria-live": "polite" });
   const submit = h("button", destroys ? "primary danger" : "primary", verb);
   const footer = h(
     "footer",
@@ -32,7 +32,7 @@ export function ask({ title, body, verb, destroys, act, preview }) {
     button("Cancel", () => dialog.close()),
     submit,
   );
-  const form = h("form", "", h("h2", "", title), body, preview && outlook, failure, footer);
+  const form = h("form", "", h("h2", "", title), body, preview && previewArea, failure, footer);
   /** @type {HTMLDialogElement} */
   const dialog = h("dialog", { "aria-label": title, onclose: () => dialog.remove() }, form);
   form.onsubmit = async (event) => {
@@ -40,7 +40,7 @@ export function ask({ title, body, verb, destroys, act, preview }) {
     const focused = /** @type {HTMLElement} */ (document.activeElement);
     submit.disabled = true;
     try {
-      changed(await act(valuesOf(form)));
+      announceChange(await act(valuesOf(form)));
       dialog.close();
     } catch (error) {
       if (dialog.open) failure.textContent = reason(error);
@@ -50,18 +50,18 @@ export function ask({ title, body, verb, destroys, act, preview }) {
     // A button that is disabled loses the focus.
     if (dialog.open && document.activeElement === document.body) focused.focus();
   };
-  if (preview) follow(form, outlook, preview);
+  if (preview) updatePreviewOnInput(form, previewArea, preview);
   document.body.append(dialog);
   dialog.showModal();
 }
 
-/** @param {HTMLFormElement} form @param {Element} into @param {Required<Question>["preview"]} preview */
-function follow(form, into, preview) {
+/** @param {HTMLFormElement} form @param {Element} into @param {Required<DialogOptions>["preview"]} preview */
+function updatePreviewOnInput(form, into, preview) {
   let timer = 0;
   const show = async () => {
-    const mine = timer;
+    const ownTimer = timer;
     const content = await preview(valuesOf(form)).catch((e) => h("pre", "failure", reason(e)));
-    if (mine === timer) update(into, content);
+    if (ownTimer === timer) update(into, content);
   };
   form.oninput = () => {
     clearTimeout(timer);
@@ -84,7 +84,7 @@ export function destroyButton(verb, object, consequence, target, next) {
   const title = `${verb} ${object}?`;
   return button(
     verb,
-    () => ask({ title, body: h("p", "", consequence), verb, destroys: true, act }),
+    () => openDialog({ title, body: h("p", "", consequence), verb, destroys: true, act }),
     "danger",
   );
 }
@@ -96,14 +96,14 @@ export function destroyButton(verb, object, consequence, target, next) {
 export function actionButton(label, act) {
   return button(label, () =>
     act().then(
-      (said) => said && changed(said),
+      (outcome) => outcome && announceChange(outcome),
       (error) => toast(reason(error), true),
     ),
   );
 }
 
 /** @param {string} outcome */
-function changed(outcome) {
+function announceChange(outcome) {
   toast(outcome);
   dispatchEvent(new Event("warren-change"));
 }

@@ -26,8 +26,8 @@ export function input(label, name, more) {
  */
 export function select(label, name, options, chosen, more) {
   const all = options.map((option) => {
-    const [value, words = value] = [option].flat();
-    return h("option", { value, selected: value === chosen }, words);
+    const [value, text = value] = [option].flat();
+    return h("option", { value, selected: value === chosen }, text);
   });
   return field(label, h("select", { name, ...more }, all));
 }
@@ -46,17 +46,17 @@ export function checkbox(label, name, checked = false) {
 
 /**
  * A field table as lines of `name = value`, which `readPairs` reads.
- * @param {string} label @param {string} name @param {string[]} offered @param {Fields} given
+ * @param {string} label @param {string} name @param {string[]} suggested @param {Fields} provided
  */
-export function pairsField(label, name, offered = [], given = {}) {
-  const lines = Object.entries(given).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
+export function pairsField(label, name, suggested = [], provided = {}) {
+  const lines = Object.entries(provided).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
   const placeholder = "name = value, one a line";
   const area = h("textarea", { name, rows: 2, spellcheck: "false", placeholder }, lines.join("\n"));
   const add = (/** @type {string} */ key) => {
     area.value = `${area.value.trimEnd()}\n${key} = `.trimStart();
     area.focus();
   };
-  const chips = offered.map((key) => button(key, () => add(key), "chip"));
+  const chips = suggested.map((key) => button(key, () => add(key), "chip"));
   return h("div", "field", field(label, area), chips.length > 0 && h("div", "row", chips));
 }
 

@@ -4,7 +4,7 @@
 /** @import { Page } from "../api.js" */
 /** @import { View } from "../lib/view.js" */
 /** @import { Column } from "./table.js" */
-import { get, Refusal } from "../lib/api.js";
+import { ApiError, get } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
 import { number } from "../lib/format.js";
 import { scope } from "../lib/session.js";
@@ -14,7 +14,7 @@ import { table } from "./table.js";
 /** @template Row */
 export class Listing {
   /**
-   * @param {Pick<View<unknown>, "query" | "choose">} view
+   * @param {Pick<View<unknown>, "query" | "setQuery">} view
    * @param {string} prefix Tells the lists of one view apart in its address.
    */
   constructor(view, prefix = "", size = 50) {
@@ -24,20 +24,20 @@ export class Listing {
   }
 
   /** @param {string} name */
-  #chosen(name) {
+  #queryParam(name) {
     return this.view.query.get(this.prefix + name);
   }
 
   /** @param {Record<string, string>} changes */
-  #choose(changes, delayMs = 0) {
+  #setQuery(changes, delayMs = 0) {
     const own = Object.entries({ page: "", ...changes }).map(([k, v]) => [this.prefix + k, v]);
     // Whoever gets the link has to search the same list.
-    this.view.choose({ ...Object.fromEntries(own), scope: scope.get() ?? "" }, delayMs);
+    this.view.setQuery({ ...Object.fromEntries(own), scope: scope.get() ?? "" }, delayMs);
   }
 
   /** @param {string} target @returns {Promise<Page<Row>>} */
   async load(target) {
-    const [name, page] = [this.#chosen("name"), this.#chosen("page")];
+    const [name, page] = [this.#queryParam("name"), this.#queryParam("page")];
     try {
       /** @type {Page<Row>} */
       const found = await get(target, {
@@ -45,16 +45,16 @@ export class Listing {
         page_size: this.size,
         name,
         use_regex: name?.startsWith("^"),
-        sort: this.#chosen("sort"),
-        sort_reverse: this.#chosen("reverse"),
+        sort: this.#queryParam("sort"),
+        sort_reverse: this.#queryParam("reverse"),
       });
       if (found.items.length || !page) return found;
     } catch (error) {
-      if (!(error instanceof Refusal && error.status === 400)) throw error;
+      if (!(error instanceof ApiError && error.status === 400)) throw error;
       if (!page) {
         // Every regular expression is wrong at some point of its typing.
         const all = await get(target, { page: 1, page_size: 1 });
-        return { ...all, items: [], page_count: 0, refusal: error.message };
+        return { ...all, items: [], page_count: 0, errorMessage: error.message };
       }
     }
     // The list has become shorter than the chosen page.
@@ -63,33 +63,33 @@ export class Listing {
   }
 
   /**
-   * @param {Page<Row>} page @param {string} things @param {(Column<Row> | false)[]} columns
+   * @param {Page<Row>} page @param {string} noun @param {(Column<Row> | false)[]} columns
    * @param {string} [by] What the node searches, where people would expect more of "the name".
    */
-  card(page, things, columns, by) {
-    const head = h("header", "", this.search(by ? `by ${by}` : things), this.pager(page));
-    return h("section", "card", head, this.table(page, things, columns));
+  card(page, noun, columns, by) {
+    const head = h("header", "", this.search(by ? `by ${by}` : noun), this.pager(page));
+    return h("section", "card", head, this.table(page, noun, columns));
   }
 
-  /** @param {string} what */
-  search(what) {
+  /** @param {string} subject */
+  search(subject) {
     return h("input", {
       type: "search",
-      placeholder: `Find ${what}`,
-      "aria-label": `Find ${what}`,
+      placeholder: `Find ${subject}`,
+      "aria-label": `Find ${subject}`,
       title: "A part of the name, or a regular expression that begins with ^",
-      value: this.#chosen("name"),
-      oninput: withValue((name) => this.#choose({ name }, TYPING_MS)),
+      value: this.#queryParam("name"),
+      oninput: withValue((name) => this.#setQuery({ name }, TYPING_MS)),
     });
   }
 
-  /** @param {Page<Row>} page @param {string} things @param {(Column<Row> | false)[]} columns */
-  table(page, things, columns) {
-    if (page.refusal) return h("pre", "failure padded", page.refusal);
-    return table(page.items, `No ${things}${page.total_count ? " match" : ""}.`, columns, {
-      by: this.#chosen("sort") ?? "",
-      reverse: !!this.#chosen("reverse"),
-      change: (sort, reverse) => this.#choose({ sort, reverse: reverse ? "true" : "" }),
+  /** @param {Page<Row>} page @param {string} noun @param {(Column<Row> | false)[]} columns */
+  table(page, noun, columns) {
+    if (page.errorMessage) return h("pre", "failure padded", page.errorMessage);
+    return table(page.items, `No ${noun}${page.total_count ? " match" : ""}.`, columns, {
+      by: this.#queryParam("sort") ?? "",
+      reverse: !!this.#queryParam("reverse"),
+      change: (sort, reverse) => this.#setQuery({ sort, reverse: reverse ? "true" : "" }),
     });
   }
 
@@ -98,8 +98,8 @@ export class Listing {
     if (page_count <= 1) return false;
     const before = (page - 1) * this.size;
     /** @type {(sign: string, label: string, to: number) => Element} */
-    const turn = (sign, label, to) => {
-      const onclick = () => this.#choose({ page: String(to) });
+    const pageButton = (sign, label, to) => {
+      const onclick = () => this.#setQuery({ page: String(to) });
       return h(
         "button",
         { "aria-label": label, disabled: to < 1 || to > page_count, onclick },
@@ -110,8 +110,8 @@ export class Listing {
       "div",
       "row muted",
       `${number(before + 1)}–${number(before + items.length)} of ${number(filtered_count)}`,
-      turn("‹", "Previous page", page - 1),
-      turn("›", "Next page", page + 1),
+      pageButton("‹", "Previous page", page - 1),
+      pageButton("›", "Next page", page + 1),
     );
   }
 }

@@ -34,7 +34,7 @@ export class Login extends HTMLElement {
       const { user, password } = valuesOf(form);
       logIn(user, password).then(
         () => this.done(),
-        (error) => failure.replaceChildren(explained(reason(error), user)),
+        (error) => failure.replaceChildren(describeLoginError(reason(error), user)),
       );
     };
     document.title = "Warren";
@@ -43,9 +43,9 @@ export class Login extends HTMLElement {
   }
 }
 
-/** @param {string} refusal The API has RabbitMQ's words. @param {string} user */
-function explained(refusal, user) {
-  if (refusal !== "Not management user") return refusal;
+/** @param {string} errorMessage The API has RabbitMQ's words. @param {string} user */
+function describeLoginError(errorMessage, user) {
+  if (errorMessage !== "Not management user") return errorMessage;
   return `“${user}” has no tag that opens this page. An administrator can add “management” under Users, or run “warrenctl user set-tags NAME management”.`;
 }
 

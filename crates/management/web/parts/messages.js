@@ -4,21 +4,21 @@
 /** @import { Content } from "../lib/dom.js" */
 import { parseExactly, path, search, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { bytes, counted, duration, exchangeName, number } from "../lib/format.js";
+import { bytes, duration, exchangeName, number, pluralize } from "../lib/format.js";
 import { actionButton } from "./dialog.js";
 import { badge, card, code, empty, fieldTable } from "./widgets.js";
 
-const [FEW, MANY] = [10, 100];
+const [DEFAULT_COUNT, LARGE_COUNT] = [10, 100];
 /** Browsers take seconds to lay out megabytes of text. */
-const LETTERS_MAX = 20_000;
+const PAYLOAD_CHARS_MAX = 20_000;
 /** The year 10000. A greater timestamp is not in seconds, whatever AMQP says. */
 const SECONDS_MAX = 253_402_300_800;
 
 export class Messages {
   /** @type {{messages: Message[], count: number, at: Date} | undefined} */
-  #seen;
+  #result;
   /** An answer counts only if no newer look was taken. */
-  #turn = 0;
+  #requestId = 0;
 
   /** @param {{names: string[], draw(): void}} view @param {"messages" | "parked"} route */
   constructor(view, route) {
@@ -31,56 +31,60 @@ export class Messages {
     return card(
       title,
       this.#body(),
-      actionButton("Look", () => this.#look(FEW)),
+      actionButton("Look", () => this.#fetchMessages(DEFAULT_COUNT)),
       actions,
     );
   }
 
   /** After a change, which may have taken away the messages that are shown. */
-  async lookAgain() {
-    if (!this.#seen) return;
-    await this.#look(this.#seen.count).catch((error) => {
+  async reload() {
+    if (!this.#result) return;
+    await this.#fetchMessages(this.#result.count).catch((error) => {
       console.warn(error);
-      this.forget();
+      this.clear();
       this.view.draw();
     });
   }
 
-  forget() {
-    this.#seen = undefined;
-    this.#turn++;
+  clear() {
+    this.#result = undefined;
+    this.#requestId++;
   }
 
   #body() {
-    if (!this.#seen) return empty("Looking leaves the messages as they are.");
-    const { messages, at } = this.#seen;
-    const more = messages.length === FEW && actionButton(`Look at ${MANY}`, () => this.#look(MANY));
-    const when = `${counted(messages.length, "message")} from the head, as of ${at.toLocaleTimeString()}`;
+    if (!this.#result) return empty("Looking leaves the messages as they are.");
+    const { messages, at } = this.#result;
+    const more =
+      messages.length === DEFAULT_COUNT &&
+      actionButton(`Look at ${LARGE_COUNT}`, () => this.#fetchMessages(LARGE_COUNT));
+    const when = `${pluralize(messages.length, "message")} from the head, as of ${at.toLocaleTimeString()}`;
     return [messages.map(message), h("footer", "row muted", when, more)];
   }
 
   /** @param {number} count */
-  async #look(count) {
+  async #fetchMessages(count) {
     const [vhost, name] = this.view.names;
-    const turn = ++this.#turn;
-    const answer = await send(
+    const requestId = ++this.#requestId;
+    const response = await send(
       "GET",
       path`queues/${vhost}/${name}/${this.route}` + search({ count }),
     );
-    const messages = parseExactly(await answer.text());
-    if (turn !== this.#turn) return undefined;
-    this.#seen = { messages, count, at: new Date() };
+    const messages = parseExactly(await response.text());
+    if (requestId !== this.#requestId) return undefined;
+    this.#result = { messages, count, at: new Date() };
     this.view.draw();
     return undefined;
   }
 }
 
-/** @param {Message} of @param {number} place */
-function message(of, place) {
-  const { headers = {}, ...properties } = of.properties;
+/** @param {Message} item @param {number} index */
+function message(item, index) {
+  const { headers = {}, ...properties } = item.properties;
   const labelled = Object.entries(headers).map(([name, value]) => [
     `header ${name}`,
-    name === "x-death" && Array.isArray(value) ? value.map((death) => dated(death, "time")) : value,
+    name === "x-death" && Array.isArray(value)
+      ? value.map((death) => withDate(death, "time"))
+      : value,
   ]);
   return h(
     "article",
@@ -88,18 +92,19 @@ function message(of, place) {
     h(
       "div",
       "row",
-      h("strong", "", place + 1),
-      exchangeName(of.exchange),
-      code(of.routing_key),
-      badge(bytes(of.payload_bytes)),
-      of.age_ms > 0 && badge(`${duration(of.age_ms)} old`),
-      of.payload_encoding === "base64" && badge("base64"),
-      of.payload.length > LETTERS_MAX && badge(`cut to ${number(LETTERS_MAX)} characters`, "warn"),
-      of.redelivered && badge("redelivered", "warn"),
-      of.reason && badge(of.reason, "bad"),
+      h("strong", "", index + 1),
+      exchangeName(item.exchange),
+      code(item.routing_key),
+      badge(bytes(item.payload_bytes)),
+      item.age_ms > 0 && badge(`${duration(item.age_ms)} old`),
+      item.payload_encoding === "base64" && badge("base64"),
+      item.payload.length > PAYLOAD_CHARS_MAX &&
+        badge(`cut to ${number(PAYLOAD_CHARS_MAX)} characters`, "warn"),
+      item.redelivered && badge("redelivered", "warn"),
+      item.reason && badge(item.reason, "bad"),
     ),
-    h("pre", "", of.payload.slice(0, LETTERS_MAX)),
-    fieldTable({ ...dated(properties, "timestamp"), ...Object.fromEntries(labelled) }),
+    h("pre", "", item.payload.slice(0, PAYLOAD_CHARS_MAX)),
+    fieldTable({ ...withDate(properties, "timestamp"), ...Object.fromEntries(labelled) }),
   );
 }
 
@@ -107,7 +112,7 @@ function message(of, place) {
  * Gives the date of a field in seconds since 1970. The number stays, as clients see it.
  * @param {Fields} fields Publishers may have put anything in their place. @param {string} name
  */
-function dated(fields, name) {
+function withDate(fields, name) {
   const seconds = fields?.[name];
   if (typeof seconds !== "number" || seconds < 0 || seconds >= SECONDS_MAX) return fields;
   return { ...fields, [name]: `${new Date(seconds * 1000).toLocaleString()} (${seconds})` };

@@ -2,17 +2,17 @@
 
 import { h } from "../lib/dom.js";
 /** @import { Cluster, History, Member, Overview, Ring } from "../api.js" */
-import { bytes, counted, number, rate } from "../lib/format.js";
+import { bytes, number, pluralize, rate } from "../lib/format.js";
 import { session } from "../lib/session.js";
-import { holdsShards, isAwaited, isMajority, unled } from "../lib/shards.js";
+import { hostsShards, isMajority, isNeededForQuorum, leaderlessCount } from "../lib/shards.js";
 import { address } from "../lib/view.js";
 import { link, notice } from "./widgets.js";
 
 /** A queue without a consumer is worth a word from this length on. */
-const UNATTENDED_MIN = 1000;
+const BACKLOG_WARNING_MIN = 1000;
 
 /**
- * @typedef {object} Findings
+ * @typedef {object} ClusterHealth
  * @property {Overview} overview
  * @property {History} history
  * @property {Member[]} nodes Empty for users who may not see them.
@@ -29,30 +29,30 @@ export const CHECKS = [
   "health/checks/parked-messages",
 ];
 
-/** @param {Findings} findings */
-export function problems(findings) {
+/** @param {ClusterHealth} health */
+export function problems(health) {
   const all = [
-    ...ofCluster(findings),
-    ...findings.nodes.flatMap((node) => [...ofNode(node, findings)]),
-    ...ofMessages(findings),
+    ...clusterProblems(health),
+    ...health.nodes.flatMap((node) => [...nodeProblems(node, health)]),
+    ...messageProblems(health),
   ];
   all.sort((a, b) => Number(b.matches(".bad")) - Number(a.matches(".bad")));
-  const well = findings.nodes.length
+  const summary = health.nodes.length
     ? "Every node runs, every shard has a leader, and no publisher is blocked."
     : "This node serves clients, and no publisher is blocked.";
-  return all.length ? all : [notice("good", "All is well", well)];
+  return all.length ? all : [notice("good", "All is well", summary)];
 }
 
 /** @param {number} shards */
-export function unledNotice(shards) {
+export function leaderlessNotice(shards) {
   return notice(
     "bad",
-    `${counted(shards, "shard")} without a leader`,
+    `${pluralize(shards, "shard")} without a leader`,
     "Their queues take and give nothing. If that lasts, start the nodes that are down: a shard needs a majority of its replicas.",
   );
 }
 
-/** @param {Findings} findings In a large cluster, not every node votes. */
+/** @param {ClusterHealth} health In a large cluster, not every node votes. */
 function lacksMajority({ cluster, nodes }) {
   if (!cluster) return false;
   const running = new Set(nodes.filter(({ running }) => running).map(({ name }) => name));
@@ -62,15 +62,15 @@ function lacksMajority({ cluster, nodes }) {
   );
 }
 
-/** @param {Findings} findings */
-function* ofCluster(findings) {
+/** @param {ClusterHealth} health */
+function* clusterProblems(health) {
   const {
     checks: [unhealthy, alarm, expiry],
     nodes,
     ring,
     overview,
-  } = findings;
-  if (lacksMajority(findings))
+  } = health;
+  if (lacksMajority(health))
     yield notice(
       "bad",
       "This node reaches no majority of the cluster",
@@ -88,7 +88,7 @@ function* ofCluster(findings) {
       "You have permissions in no virtual host",
       "Queues and exchanges stay hidden from you until an administrator gives you some.",
     );
-  if (unled(ring)) yield unledNotice(unled(ring));
+  if (leaderlessCount(ring)) yield leaderlessNotice(leaderlessCount(ring));
   if (expiry)
     yield notice(
       "warn",
@@ -111,19 +111,19 @@ function* ofCluster(findings) {
     );
 }
 
-/** @param {Member} node @param {Findings} findings */
-function* ofNode(node, findings) {
+/** @param {Member} node @param {ClusterHealth} health */
+function* nodeProblems(node, health) {
   const {
     nodes,
     ring,
     checks: [unhealthy],
-  } = findings;
+  } = health;
   const { name } = node;
   if (!node.running) {
     yield notice(
       "bad",
       `${name} is down`,
-      lacksMajority(findings) || isAwaited(ring, name)
+      lacksMajority(health) || isNeededForQuorum(ring, name)
         ? "Start it again with its data folder: the nodes that run cannot take its place."
         : `Start it again, and stop no other node meanwhile. If it is gone for good, run “warrenctl cluster forget ${name}”.`,
     );
@@ -154,7 +154,7 @@ function* ofNode(node, findings) {
       `${name} is running out of file descriptors`,
       "Raise its limit of open files, or look for clients that leak connections.",
     );
-  if (node.being_drained && holdsShards(ring, name))
+  if (node.being_drained && hostsShards(ring, name))
     yield notice("warn", `${name} is being drained`, [
       "Keep it running until its shards have left. The ",
       link("ring"),
@@ -176,8 +176,8 @@ function* ofNode(node, findings) {
   }
 }
 
-/** @param {Findings} findings */
-function* ofMessages({ overview, history, checks: [, , , parked] }) {
+/** @param {ClusterHealth} health */
+function* messageProblems({ overview, history, checks: [, , , parked] }) {
   if (parked) {
     const href = `${address("queues")}?sort=messages_parked&reverse=true`;
     yield notice("warn", "Messages are parked", [
@@ -193,10 +193,10 @@ function* ofMessages({ overview, history, checks: [, , , parked] }) {
       link("topology"),
       ", then add a binding or an alternate exchange.",
     ]);
-  const unattended = history.busiest.filter(
-    (q) => q.ready >= UNATTENDED_MIN && !q.consumers && !q.deliver,
+  const unconsumed = history.busiest.filter(
+    (q) => q.ready >= BACKLOG_WARNING_MIN && !q.consumers && !q.deliver,
   );
-  for (const { vhost, name, ready } of unattended.slice(0, 3)) {
+  for (const { vhost, name, ready } of unconsumed.slice(0, 3)) {
     yield notice("warn", `${number(ready)} messages wait without a consumer`, [
       "Start a consumer of ",
       link("queues", vhost, name),

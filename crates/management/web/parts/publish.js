@@ -2,11 +2,11 @@
 
 import { path, post } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { ask } from "./dialog.js";
+import { openDialog } from "./dialog.js";
 import { checkbox, field, input, pairsField, readPairs, splitPairs } from "./fields.js";
 import { button } from "./widgets.js";
 
-const OFFERED = [
+const SUGGESTED_PROPERTIES = [
   "content_type",
   "message_id",
   "correlation_id",
@@ -15,8 +15,8 @@ const OFFERED = [
   "priority",
 ];
 /** The API passes over other names without a word, as RabbitMQ's does. */
-const KNOWN = [
-  ...OFFERED,
+const ALL_PROPERTIES = [
+  ...SUGGESTED_PROPERTIES,
   "app_id",
   "cluster_id",
   "content_encoding",
@@ -26,12 +26,12 @@ const KNOWN = [
   "user_id",
 ].sort();
 /** All other properties are strings, even `expiration`. */
-const NUMBERS = ["priority", "timestamp", "delivery_mode"];
+const NUMERIC_PROPERTIES = ["priority", "timestamp", "delivery_mode"];
 
 /** @param {string} vhost @param {string} exchange @param {string} [queue] Fixes the routing key. */
 export function publishButton(vhost, exchange, queue) {
   const open = () =>
-    ask({
+    openDialog({
       title: `Publish to “${queue ?? exchange}”`,
       verb: "Publish",
       body: [
@@ -44,7 +44,7 @@ export function publishButton(vhost, exchange, queue) {
           checkbox("Decode from base64", "base64"),
         ),
         pairsField("Headers", "headers"),
-        pairsField("Properties", "properties", OFFERED),
+        pairsField("Properties", "properties", SUGGESTED_PROPERTIES),
       ],
       async act(form) {
         const { routed } = await post(path`exchanges/${vhost}/${exchange}/publish`, {
@@ -63,18 +63,18 @@ export function publishButton(vhost, exchange, queue) {
 /** @param {Record<string, string>} form */
 function properties(form) {
   const typed = readPairs(form.properties);
-  const unknown = Object.keys(typed).find((name) => !KNOWN.includes(name));
+  const unknown = Object.keys(typed).find((name) => !ALL_PROPERTIES.includes(name));
   if (unknown !== undefined)
     throw new Error(
-      `There is no property “${unknown}”. Use one of ${KNOWN.join(", ")}, or make it a header.`,
+      `There is no property “${unknown}”. Use one of ${ALL_PROPERTIES.join(", ")}, or make it a header.`,
     );
-  const given = splitPairs(form.properties).map(([name, text]) => [
+  const provided = splitPairs(form.properties).map(([name, text]) => [
     name,
-    NUMBERS.includes(name) ? typed[name] : text,
+    NUMERIC_PROPERTIES.includes(name) ? typed[name] : text,
   ]);
   return {
     delivery_mode: form.persistent ? 2 : 1,
     headers: readPairs(form.headers),
-    ...Object.fromEntries(given),
+    ...Object.fromEntries(provided),
   };
 }

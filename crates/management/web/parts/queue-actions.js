@@ -1,11 +1,11 @@
 // The buttons that act on a queue and its messages, as far as the user may press them.
 
-/** @import { Handled, Permitted, Queue, Returned } from "../api.js" */
+/** @import { BulkResult, AllowedNames, Queue, ReturnResult } from "../api.js" */
 import { path, post, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { counted, number } from "../lib/format.js";
+import { number, pluralize } from "../lib/format.js";
 import { address } from "../lib/view.js";
-import { actionButton, ask, destroyButton } from "./dialog.js";
+import { actionButton, destroyButton, openDialog } from "./dialog.js";
 import { input, select } from "./fields.js";
 import { publishButton } from "./publish.js";
 import { table } from "./table.js";
@@ -16,39 +16,45 @@ const REASONS = [["", "Any"], "rejected", "expired", "maxlen", "delivery_limit"]
 /** @param {Queue} queue */
 const target = (queue, below = "") => path`queues/${queue.vhost}/${queue.name}` + below;
 /** @param {Queue} queue */
-const named = (queue) => `queue “${queue.name}” in ${queue.vhost}`;
-/** @param {string} verb @param {Handled} answer */
+const describeQueue = (queue) => `queue “${queue.name}” in ${queue.vhost}`;
+/** @param {string} verb @param {BulkResult} result */
 const outcome = (verb, { messages, more }) =>
-  `${verb} ${counted(messages, "message")}.${more ? " Time ran out: repeat it for the rest." : ""}`;
+  `${verb} ${pluralize(messages, "message")}.${more ? " Time ran out: repeat it for the rest." : ""}`;
 
-/** @param {Queue} queue @param {Permitted} may */
-export function queueActions(queue, may) {
-  const configures = may.configure.includes(queue.name) && !queue.exclusive;
-  const loss = `Its messages (${number(queue.messages)}) and bindings are lost for good, and its consumers (${number(queue.consumers)}) are cancelled.`;
+/** @param {Queue} queue @param {AllowedNames} allowed */
+export function queueActions(queue, allowed) {
+  const configures = allowed.configure.includes(queue.name) && !queue.exclusive;
+  const consequence = `Its messages (${number(queue.messages)}) and bindings are lost for good, and its consumers (${number(queue.consumers)}) are cancelled.`;
   return [
-    may.write.includes("amq.default") && publishButton(queue.vhost, "amq.default", queue.name),
+    allowed.write.includes("amq.default") && publishButton(queue.vhost, "amq.default", queue.name),
     configures && pauseButton(queue),
     configures &&
-      destroyButton("Delete", named(queue), loss, () => target(queue), address("queues")),
+      destroyButton(
+        "Delete",
+        describeQueue(queue),
+        consequence,
+        () => target(queue),
+        address("queues"),
+      ),
   ];
 }
 
-/** @param {Queue} queue @param {Permitted} may Its user reads the queue. */
-export function messageActions(queue, may) {
-  const publishes = may.write.includes("amq.default");
-  const loss = `Its ready messages (${number(queue.messages_ready)}) are lost for good. Those that consumers hold stay.`;
+/** @param {Queue} queue @param {AllowedNames} allowed Its user reads the queue. */
+export function messageActions(queue, allowed) {
+  const publishes = allowed.write.includes("amq.default");
+  const consequence = `Its ready messages (${number(queue.messages_ready)}) are lost for good. Those that consumers hold stay.`;
   return [
     publishes && button("Move", () => move(queue, "/move")),
     publishes && button("Return dead letters", () => returnDeadLetters(queue)),
-    destroyButton("Purge", named(queue), loss, () => target(queue, "/contents")),
+    destroyButton("Purge", describeQueue(queue), consequence, () => target(queue, "/contents")),
   ];
 }
 
-/** @param {Queue} queue @param {Permitted} may Its user reads the queue. */
-export function parkedActions(queue, may) {
-  const parked = `${counted(queue.messages_parked ?? 0, "parked message")} of ${named(queue)}`;
+/** @param {Queue} queue @param {AllowedNames} allowed Its user reads the queue. */
+export function parkedActions(queue, allowed) {
+  const parked = `${pluralize(queue.messages_parked ?? 0, "parked message")} of ${describeQueue(queue)}`;
   const discard = () =>
-    ask({
+    openDialog({
       title: `Discard ${parked}?`,
       body: h("p", "", "They are lost for good."),
       verb: "Discard",
@@ -60,7 +66,7 @@ export function parkedActions(queue, may) {
     actionButton("Return to the queue", async () =>
       outcome("Returned", await post(target(queue, "/parked/return"))),
     ),
-    may.write.includes("amq.default") && button("Move", () => move(queue, "/parked/move")),
+    allowed.write.includes("amq.default") && button("Move", () => move(queue, "/parked/move")),
     button("Discard", discard, "danger"),
   ];
 }
@@ -75,8 +81,8 @@ function pauseButton(queue) {
 
 /** @param {Queue} queue @param {"/move" | "/parked/move"} route */
 function move(queue, route) {
-  ask({
-    title: `Move ${route === "/move" ? "ready" : "parked"} messages out of ${named(queue)}`,
+  openDialog({
+    title: `Move ${route === "/move" ? "ready" : "parked"} messages out of ${describeQueue(queue)}`,
     verb: "Move",
     body: [
       input("To queue", "queue", { required: true }),
@@ -92,23 +98,23 @@ function move(queue, route) {
 
 /** @param {Queue} queue */
 function returnDeadLetters(queue) {
-  /** @type {(reason: string, dry_run: boolean) => Promise<Returned>} */
+  /** @type {(reason: string, dry_run: boolean) => Promise<ReturnResult>} */
   const run = (reason, dry_run) =>
     post(target(queue, "/return"), { reason: reason || undefined, dry_run });
-  ask({
-    title: `Return the dead letters in ${named(queue)}`,
+  openDialog({
+    title: `Return the dead letters in ${describeQueue(queue)}`,
     verb: "Return",
     body: [
       h("p", "", "Each goes back to the queue where it died."),
       select("Reason", "reason", REASONS),
     ],
-    preview: async ({ reason }) => homes(await run(reason, true)),
+    preview: async ({ reason }) => returnPreview(await run(reason, true)),
     act: async ({ reason }) => outcome("Returned", await run(reason, false)),
   });
 }
 
-/** @param {Returned} dryRun */
-function homes({ queues, missing, more }) {
+/** @param {ReturnResult} dryRun */
+function returnPreview({ queues, missing, more }) {
   const gone = Object.keys(missing).join(", ");
   return [
     table(Object.entries(queues), "No message would go back.", [

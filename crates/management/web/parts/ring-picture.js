@@ -11,8 +11,8 @@ const ROOMY_MAX = 32;
 /**
  * @typedef {object} Scene
  * @property {Placement[]} shards
- * @property {Map<number, string | null>} marks Shards with a dot, and the node whose colour it has.
- * @property {boolean} dimsOthers
+ * @property {Map<number, string | null>} markers Shards with a dot, and the node whose colour it has.
+ * @property {boolean} dimUnmarked
  * @property {(node: string) => boolean} isUp
  * @property {(node: string | null) => string} tone
  * @property {string[]} caption A number and its meaning.
@@ -36,7 +36,7 @@ export function ringPicture(scene) {
 }
 
 /** @param {Placement} placement @param {Scene} scene */
-function sector({ shard, leader, replicas }, { shards, marks, dimsOthers, isUp, tone }) {
+function sector({ shard, leader, replicas }, { shards, markers, dimUnmarked, isUp, tone }) {
   const gap = Math.min(0.1, shards.length / 700);
   /** @type {(radius: number, share: number) => number[]} */
   const at = (radius, share) => {
@@ -53,15 +53,15 @@ function sector({ shard, leader, replicas }, { shards, marks, dimsOthers, isUp, 
   const [[x, y], [cx, cy]] = [at(176, 0.5), at(208, 0.5)];
   return svg(
     "g",
-    dimsOthers && !marks.has(shard) ? "shard dim" : "shard",
+    dimUnmarked && !markers.has(shard) ? "shard dim" : "shard",
     svg(
       "title",
       {},
       `Shard ${shard}: led by ${leader ?? "nobody"}, replicas on ${replicas?.join(", ") ?? "no node yet"}`,
     ),
     arc(176, 40, tone(leader)),
-    followers.map((node, place) => arc(148 - 11 * place, 7, isUp(node) ? tone(node) : "absent")),
+    followers.map((node, index) => arc(148 - 11 * index, 7, isUp(node) ? tone(node) : "absent")),
     shards.length <= NUMBERED_MAX && svg("text", { x, y }, shard),
-    marks.has(shard) && svg("circle", { cx, cy, r: 5, class: tone(marks.get(shard) ?? null) }),
+    markers.has(shard) && svg("circle", { cx, cy, r: 5, class: tone(markers.get(shard) ?? null) }),
   );
 }

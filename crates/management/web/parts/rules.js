@@ -1,6 +1,6 @@
 // The rules that hold for a queue, with the source of each.
 
-/** @import { Queue, Rule } from "../api.js" */
+/** @import { Queue, QueueSetting } from "../api.js" */
 import { exists, isAddressable, path, search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, exchangeName, plain } from "../lib/format.js";
@@ -9,26 +9,29 @@ import { table } from "./table.js";
 import { card, code, exchangeLink } from "./widgets.js";
 
 /** @param {Queue} queue */
-export function rulesCard(queue) {
-  const source = (/** @type {Rule} */ { source }) => {
+export function settingsCard(queue) {
+  const source = (/** @type {QueueSetting} */ { source }) => {
     if (source === "argument") return source;
     return h("a", { href: address("policies") }, `${source.replace("_", " ")} ${queue[source]}`);
   };
   return card(
     "Rules",
     table(queue.rules ?? [], "No argument or policy sets any.", [
-      { title: "Rule", cell: (rule) => [rule.key, " ", code(plain(rule.value)), inWords(rule)] },
+      {
+        title: "Rule",
+        cell: (setting) => [setting.key, " ", code(plain(setting.value)), humanReadable(setting)],
+      },
       { title: "From", cell: source },
     ]),
   );
 }
 
-/** @param {Rule} rule Nobody reads a day out of 86400000. */
-function inWords({ key, value }) {
+/** @param {QueueSetting} setting Nobody reads a day out of 86400000. */
+function humanReadable({ key, value }) {
   if (typeof value !== "number" || value < 1000) return false;
   const isTime = /ttl$|expires$|timeout$|retry-m(in|ax)$/.test(key);
-  const words = isTime ? duration(value) : key.endsWith("-bytes") && bytes(value);
-  return words && h("small", "", words);
+  const text = isTime ? duration(value) : key.endsWith("-bytes") && bytes(value);
+  return text && h("small", "", text);
 }
 
 /**
@@ -36,21 +39,26 @@ function inWords({ key, value }) {
  * @param {string} vhost @param {(string | undefined)[]} names
  */
 export async function missingExchanges(vhost, names) {
-  const asked = [...new Set(names.map((name) => name ?? ""))].filter(isAddressable);
-  const found = await Promise.all(asked.map((name) => exists(path`exchanges/${vhost}/${name}`)));
-  return asked.filter((_, place) => !found[place]);
+  const candidates = [...new Set(names.map((name) => name ?? ""))].filter(isAddressable);
+  const found = await Promise.all(
+    candidates.map((name) => exists(path`exchanges/${vhost}/${name}`)),
+  );
+  return candidates.filter((_, index) => !found[index]);
 }
 
 /** @param {Queue} queue @param {"exchange" | "routing-key"} part */
-export function deadLetterRule({ rules }, part) {
-  const rule = rules?.find(({ key }) => key === `dead-letter-${part}`);
-  return rule && plain(rule.value);
+export function deadLetterSetting({ rules }, part) {
+  const setting = rules?.find(({ key }) => key === `dead-letter-${part}`);
+  return setting && plain(setting.value);
 }
 
 /** @param {Queue} queue @param {string[]} missing Exchanges that do not exist. */
 export function deadLetters(queue, missing) {
   const { vhost } = queue;
-  const [exchange, key] = [deadLetterRule(queue, "exchange"), deadLetterRule(queue, "routing-key")];
+  const [exchange, key] = [
+    deadLetterSetting(queue, "exchange"),
+    deadLetterSetting(queue, "routing-key"),
+  ];
   if (exchange === undefined) return "have no exchange";
   if (missing.includes(exchange))
     return h("span", "lacking", `reach no queue: their exchange “${exchange}” does not exist`);

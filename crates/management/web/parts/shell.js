@@ -19,13 +19,13 @@ export class Shell extends HTMLElement {
 
   connectedCallback() {
     const { signal } = this.#listening;
-    addEventListener("hashchange", () => this.#move(), { signal });
+    addEventListener("hashchange", () => this.#onHashChange(), { signal });
     addEventListener("warren-change", () => this.#refresh(), { signal });
     addEventListener("visibilitychange", () => document.hidden || this.#refresh(), { signal });
     addEventListener("resize", () => this.#view?.draw(), { signal });
     addEventListener("keydown", (event) => this.#findOnSlash(event), { signal });
     this.append(this.#side, this.#main, h("div", { class: "toasts", role: "status" }));
-    this.#go();
+    this.#navigate();
   }
 
   disconnectedCallback() {
@@ -33,14 +33,14 @@ export class Shell extends HTMLElement {
   }
 
   /** Others add virtual hosts and change rights while the page is open. */
-  async #move() {
-    this.#go();
+  async #onHashChange() {
+    this.#navigate();
     const before = JSON.stringify(session);
     await loadSession().catch(console.warn);
     if (JSON.stringify(session) !== before) this.#redraw();
   }
 
-  #go() {
+  #navigate() {
     document.querySelector("dialog")?.close();
     this.#show();
     this.#main.focus();
@@ -51,25 +51,25 @@ export class Shell extends HTMLElement {
   }
 
   async #show() {
-    const { section, names, query } = place();
-    const passedOn = query.get("scope");
-    if (passedOn) scope.set(passedOn);
-    const standIn = section
+    const { section, names, query } = currentRoute();
+    const scopeFromUrl = query.get("scope");
+    if (scopeFromUrl) scope.set(scopeFromUrl);
+    const placeholder = section
       ? h("p", "loading", "Loading…")
       : notice("warn", "There is no such view for you.");
     this.#view = undefined;
-    this.#main.replaceChildren(standIn);
+    this.#main.replaceChildren(placeholder);
     document.title = [names.at(-1), section?.title, "Warren"].filter(Boolean).join(" · ");
     this.#drawSide();
     if (!section) return;
     try {
       const view = await openView(section, names, query);
       // The user may have gone on meanwhile.
-      if (standIn.isConnected) this.#view = view;
-      standIn.replaceWith(view);
+      if (placeholder.isConnected) this.#view = view;
+      placeholder.replaceWith(view);
     } catch (error) {
       console.warn(error);
-      standIn.replaceWith(
+      placeholder.replaceWith(
         notice(
           "bad",
           "This view cannot be fetched",
@@ -94,7 +94,7 @@ export class Shell extends HTMLElement {
   #drawSide() {
     const onchange = withValue((vhost) => {
       scope.set(vhost);
-      history.replaceState(null, "", address(place().section?.name ?? ""));
+      history.replaceState(null, "", address(currentRoute().section?.name ?? ""));
       this.#show();
     });
     const theme = document.documentElement.dataset.theme ?? "auto";
@@ -120,14 +120,14 @@ export class Shell extends HTMLElement {
       h(
         "footer",
         "row",
-        button(`Theme: ${theme}`, () => this.#leaveTheme(theme)),
+        button(`Theme: ${theme}`, () => this.#cycleTheme(theme)),
         button("Log out", logOut),
       ),
     );
   }
 
   /** @param {string} theme */
-  #leaveTheme(theme) {
+  #cycleTheme(theme) {
     const next = THEMES[(THEMES.indexOf(theme) + 1) % THEMES.length];
     localStorage.setItem("warren.theme", next);
     document.documentElement.dataset.theme = next;
@@ -154,12 +154,12 @@ function entry(section) {
     { viewBox: "0 0 16 16", "aria-hidden": "true" },
     svg("path", { d: section.icon }),
   );
-  const current = section === place().section && "page";
+  const current = section === currentRoute().section && "page";
   return h("a", { href: address(section.name), "aria-current": current }, icon, section.title);
 }
 
 /** The section, the names and the state that the address holds. */
-function place() {
+function currentRoute() {
   const [path, rest] = location.hash.slice(2).split("?");
   const query = new URLSearchParams(rest);
   try {

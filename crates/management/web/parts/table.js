@@ -26,11 +26,11 @@ const LONG_WORD = /\S{13}/;
 
 /**
  * @template Row
- * @param {Row[]} rows @param {string} ifNone
+ * @param {Row[]} rows @param {string} emptyText
  * @param {(Column<NoInfer<Row>> | false)[]} wanted @param {Order} [order]
  */
-export function table(rows, ifNone, wanted, order) {
-  if (!rows.length) return empty(ifNone);
+export function table(rows, emptyText, wanted, order) {
+  if (!rows.length) return empty(emptyText);
   const columns = wanted.filter((column) => column !== false);
   const onPhone = columns.reduce((sum, { wide, title }) => sum + (wide ? 0 : title ? 1 : 2), 0);
   const line = (/** @type {Row} */ row) =>

@@ -1,18 +1,18 @@
 // Rates and lengths, now and over ten minutes: of the cluster, of a virtual host or of a queue.
 
-/** @import { Figures, History, Totals } from "../api.js" */
+/** @import { Metrics, History, Totals } from "../api.js" */
 import { h } from "../lib/dom.js";
 import { number, rate } from "../lib/format.js";
 import { chart } from "./chart.js";
 import { card } from "./widgets.js";
 
-/** @typedef {{key: keyof Figures, label: string, now: number | undefined}} Figure */
+/** @typedef {{key: keyof Metrics, label: string, now: number | undefined}} Metric */
 
 /** @param {Totals} totals @param {History} history */
 export function traffic(totals, { samples }) {
-  /** @type {(title: string, series: Figure[]) => Element} */
+  /** @type {(title: string, series: Metric[]) => Element} */
   const panel = (title, series) =>
-    card(title, [h("div", "figures", series.map(figure)), chart({ samples, series })]);
+    card(title, [h("div", "figures", series.map(currentValue)), chart({ samples, series })]);
   return h(
     "div",
     "columns",
@@ -32,7 +32,7 @@ export function knownRate(totals, name) {
   return totals.messages === undefined ? undefined : rate(totals.message_stats, name);
 }
 
-/** @param {Figure} figure */
-function figure({ key, label, now }) {
+/** @param {Metric} currentValue */
+function currentValue({ key, label, now }) {
   return h("div", key, h("strong", "", number(now)), h("span", "state", label));
 }

@@ -3,7 +3,7 @@
 import { exists } from "../lib/api.js";
 
 /** @param {string} target */
-export async function mustBeNew(target) {
+export async function ensureNameUnused(target) {
   if (await exists(target))
     throw new Error("That name is taken. Choose another, or edit the one that exists.");
 }

@@ -1,6 +1,6 @@
 // The small pieces that views are made of.
 
-/** @import { Declared, Fields, Named, Permitted } from "../api.js" */
+/** @import { QueueOrExchange, Fields, Named, AllowedNames } from "../api.js" */
 /** @import { Content } from "../lib/dom.js" */
 import { search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -8,10 +8,10 @@ import { exchangeName, plain } from "../lib/format.js";
 import { has, session } from "../lib/session.js";
 import { address } from "../lib/view.js";
 
-/** @param {string} title @param {Content} below @param {Content[]} actions */
-export function heading(title, below, ...actions) {
-  const words = h("div", "", h("h1", "", title), h("div", "row muted", below));
-  return h("header", "heading", words, h("div", "row", ...actions));
+/** @param {string} title @param {Content} subtitle @param {Content[]} actions */
+export function heading(title, subtitle, ...actions) {
+  const titles = h("div", "", h("h1", "", title), h("div", "row muted", subtitle));
+  return h("header", "heading", titles, h("div", "row", ...actions));
 }
 
 /** @param {string} title @param {Content} body @param {Content[]} actions */
@@ -32,10 +32,10 @@ export function notice(tone, title, more) {
 
 /**
  * Why an object has no buttons, if the user may do nothing with it.
- * @param {Named} object @param {string} kind @param {Permitted} may
+ * @param {Named} object @param {string} kind @param {AllowedNames} allowed
  */
-export function unpermitted({ vhost, name }, kind, may) {
-  if (Object.values(may).some((names) => names.includes(name))) return undefined;
+export function noPermissionNotice({ vhost, name }, kind, allowed) {
+  if (Object.values(allowed).some((names) => names.includes(name))) return undefined;
   const href = address("permissions") + search({ user: session.name });
   const remedy = has("administrator")
     ? ["An administrator needs them, too. Set ", h("a", { href }, "your permissions"), "."]
@@ -60,18 +60,18 @@ export const exchangeLink = (vhost, name) => link("exchanges", vhost, exchangeNa
 
 /** @param {string} [name] */
 export function state(name = "unknown") {
-  const isWell = ["running", "leader", "follower", "active"].includes(name);
+  const isHealthy = ["running", "leader", "follower", "active"].includes(name);
   const isBad = ["down", "alarm"].includes(name);
-  return h("span", `state ${isWell ? "good" : isBad ? "bad" : "warn"}`, name);
+  return h("span", `state ${isHealthy ? "good" : isBad ? "bad" : "warn"}`, name);
 }
 
 /** @param {Record<string, Content>} all Those that are false are left out. */
 export function facts(all) {
-  const told = Object.entries(all).filter(([, value]) => value !== false);
+  const entries = Object.entries(all).filter(([, value]) => value !== false);
   return h(
     "dl",
     "facts",
-    told.map(([name, value]) => [h("dt", "", name), h("dd", "", value)]),
+    entries.map(([name, value]) => [h("dt", "", name), h("dd", "", value)]),
   );
 }
 
@@ -101,7 +101,7 @@ export function pairs(all) {
   );
 }
 
-/** @param {Declared} of */
+/** @param {QueueOrExchange} of */
 export function features(of) {
   return h(
     "span",

@@ -1,7 +1,7 @@
 // The boxes and edges of the topology: folded to a readable size, with a traced message's way in.
 
-/** @import { End, Explanation, Source, Step, Topology, Verdict } from "../api.js" */
-import { counted, exchangeName, number } from "../lib/format.js";
+/** @import { Destination, Explanation, Source, Step, Topology, BindingMatch } from "../api.js" */
+import { exchangeName, number, pluralize } from "../lib/format.js";
 
 /** Ends of a folded exchange, and of an unfolded one. */
 const [FOLDED, UNFOLDED] = [6, 40];
@@ -13,7 +13,7 @@ const [FOLDED, UNFOLDED] = [6, 40];
  * @property {string} label
  * @property {string} note
  * @property {number} rate Publishes to an exchange, or arrivals in a queue.
- * @property {boolean} lit
+ * @property {boolean} highlighted
  * @property {Edge[]} incoming
  * @property {Edge[]} outgoing
  */
@@ -23,7 +23,7 @@ const [FOLDED, UNFOLDED] = [6, 40];
  * @property {Box} to
  * @property {string} label
  * @property {string} why
- * @property {boolean} lit
+ * @property {boolean} highlighted
  * @property {boolean} dashed
  */
 
@@ -46,9 +46,9 @@ export class Graph {
       const [source, step] = [sources.get(name), steps.get(name)];
       const from = this.#box("exchange", exchangeName(name));
       from.rate = source?.rate ?? 0;
-      from.note = noted((source ?? step)?.type, from.rate);
-      from.lit ||= !!step;
-      this.#addEnds(from, source, step, unfolded.has(name));
+      from.note = withRate((source ?? step)?.type, from.rate);
+      from.highlighted ||= !!step;
+      this.#addDestinations(from, source, step, unfolded.has(name));
       const alternate = (source ?? step)?.alternate;
       if (!alternate) continue;
       const to = this.#box("exchange", alternate);
@@ -57,53 +57,55 @@ export class Graph {
         label: "alternate",
         dashed: true,
         why: step?.alternate_outcome ?? "",
-        lit: !!diverting?.includes(name),
+        highlighted: !!diverting?.includes(name),
       });
     }
   }
 
   /** @param {Box} from @param {Source | undefined} source @param {Step | undefined} step @param {boolean} isUnfolded */
-  #addEnds(from, source, step, isUnfolded) {
-    const verdicts = Map.groupBy(
+  #addDestinations(from, source, step, isUnfolded) {
+    const results = Map.groupBy(
       step?.bindings ?? [],
       (b) => `${b.destination_type} ${b.destination}`,
     );
     const ends = new Map(source?.ends.map((end) => [`${kindOf(end)} ${end.name}`, end]));
-    const isLit = (/** @type {string} */ id) => !!verdicts.get(id)?.some(({ matched }) => matched);
-    for (const [id, all] of verdicts) {
-      if (isLit(id) && !ends.has(id)) ends.set(id, endOf(all));
+    const isHighlighted = (/** @type {string} */ id) =>
+      !!results.get(id)?.some(({ matched }) => matched);
+    for (const [id, all] of results) {
+      if (isHighlighted(id) && !ends.has(id)) ends.set(id, destinationOf(all));
     }
-    const ranked = [...ends].sort(([a], [b]) => Number(isLit(b)) - Number(isLit(a)));
+    const ranked = [...ends].sort(
+      ([a], [b]) => Number(isHighlighted(b)) - Number(isHighlighted(a)),
+    );
     // Traffic chooses the ends and names order them, so that they keep their places as rates change.
     const shown = ranked
       .splice(0, isUnfolded ? UNFOLDED : FOLDED)
       .sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
     const type = (source ?? step)?.type;
-    for (const [id, end] of shown) this.#addEnd(from, type, end, verdicts.get(id) ?? []);
+    for (const [id, end] of shown) this.#addDestination(from, type, end, results.get(id) ?? []);
     const hidden = Math.max(source?.end_count ?? 0, ends.size) - shown.length;
     if (!hidden && shown.length <= FOLDED) return;
     const fold = this.#box("fold", from.name);
     fold.label = hidden ? `${number(hidden)} more` : "All are shown";
     fold.note = isUnfolded ? (hidden ? "find by name, or fold" : "fold") : "unfold";
     fold.rate = ranked.reduce((sum, [, end]) => sum + (end.rate ?? 0), 0);
-    connect(from, fold, { dashed: true, lit: ranked.some(([id]) => isLit(id)) });
+    connect(from, fold, { dashed: true, highlighted: ranked.some(([id]) => isHighlighted(id)) });
   }
 
-  /** @param {Box} from @param {string | undefined} type @param {End} end @param {Verdict[]} verdicts */
-  #addEnd(from, type, end, verdicts) {
+  /** @param {Box} from @param {string | undefined} type @param {Destination} end @param {BindingMatch[]} results */
+  #addDestination(from, type, end, results) {
     const to = this.#box(kindOf(end), end.name);
     if (!end.is_exchange && end.messages !== undefined) {
       to.rate = end.rate ?? 0;
-      to.note = noted(counted(end.messages, "message"), to.rate);
+      to.note = withRate(pluralize(end.messages, "message"), to.rate);
     }
-    const match = verdicts.find(({ matched }) => matched);
+    const match = results.find(({ matched }) => matched);
     const label =
-      condition(type, end, match ?? verdicts[0]) +
-      (end.bindings > 1 ? ` +${end.bindings - 1}` : "");
+      condition(type, end, match ?? results[0]) + (end.bindings > 1 ? ` +${end.bindings - 1}` : "");
     connect(from, to, {
       label,
-      lit: !!match,
-      why: (match ?? verdicts[0])?.why ?? end.keys.join(", "),
+      highlighted: !!match,
+      why: (match ?? results[0])?.why ?? end.keys.join(", "),
     });
     // The default exchange's bindings are implicit.
     if (from.name !== exchangeName("")) this.bindings += end.bindings;
@@ -118,7 +120,7 @@ export class Graph {
       label: name,
       note: kind,
       rate: 0,
-      lit: false,
+      highlighted: false,
       incoming: [],
       outgoing: [],
     };
@@ -129,7 +131,7 @@ export class Graph {
 
 /**
  * Whether a binding's arguments count, and not its key. A delaying exchange may be of either sort.
- * @param {string | undefined} type @param {Verdict} binding
+ * @param {string | undefined} type @param {BindingMatch} binding
  */
 export function matchesHeaders(type, binding) {
   if (type === "x-delayed-message") return Object.keys(binding.arguments).length > 0;
@@ -138,40 +140,40 @@ export function matchesHeaders(type, binding) {
 
 /**
  * What an exchange of this type asks of a message on its way to an end.
- * @param {string | undefined} type @param {End} end @param {Verdict | undefined} verdict
+ * @param {string | undefined} type @param {Destination} end @param {BindingMatch | undefined} result
  */
-function condition(type, end, verdict) {
+function condition(type, end, result) {
   if (type === "fanout") return "";
-  if (verdict && !matchesHeaders(type, verdict)) return verdict.routing_key;
-  const headers = Object.entries(verdict?.arguments ?? {});
-  const text = verdict
+  if (result && !matchesHeaders(type, result)) return result.routing_key;
+  const headers = Object.entries(result?.arguments ?? {});
+  const text = result
     ? headers.map(([k, v]) => `${k}=${JSON.stringify(v)}`).join(" ")
     : end.keys[0];
   // The default mode of headers would crowd out what tells them apart.
   return text.replace('x-match="all"', "").trim();
 }
 
-/** @param {End} end */
+/** @param {Destination} end */
 const kindOf = (end) => (end.is_exchange ? "exchange" : "queue");
 
-/** @param {string | undefined} words @param {number} rate */
-const noted = (words, rate) => `${words}${rate >= 0.05 ? ` · ${number(rate)}/s` : ""}`;
+/** @param {string | undefined} text @param {number} rate */
+const withRate = (text, rate) => `${text}${rate >= 0.05 ? ` · ${number(rate)}/s` : ""}`;
 
-/** @param {Verdict[]} verdicts @returns {End} */
-function endOf(verdicts) {
-  const [{ destination, destination_type, routing_key }] = verdicts;
+/** @param {BindingMatch[]} results @returns {Destination} */
+function destinationOf(results) {
+  const [{ destination, destination_type, routing_key }] = results;
   return {
     name: destination,
     is_exchange: destination_type === "exchange",
-    bindings: verdicts.length,
+    bindings: results.length,
     keys: [routing_key],
   };
 }
 
-/** @param {Box} from @param {Box} to @param {Partial<Edge>} looks */
-function connect(from, to, looks) {
-  const edge = { from, to, label: "", why: "", lit: false, dashed: false, ...looks };
+/** @param {Box} from @param {Box} to @param {Partial<Edge>} style */
+function connect(from, to, style) {
+  const edge = { from, to, label: "", why: "", highlighted: false, dashed: false, ...style };
   from.outgoing.push(edge);
   to.incoming.push(edge);
-  to.lit ||= edge.lit;
+  to.highlighted ||= edge.highlighted;
 }

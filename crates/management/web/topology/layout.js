@@ -10,11 +10,11 @@ const GAP = 10;
 /** Each edge that enters a box has a line for its key. */
 export const PORT = 20;
 
-/** @typedef {{column: number, y: number, height: number, parent?: Box, supply: number, demand: number}} Place */
+/** @typedef {{column: number, y: number, height: number, parent?: Box, supply: number, demand: number}} Position */
 
 export class Layout {
-  /** @type {Map<Box, Place>} */
-  #places = new Map();
+  /** @type {Map<Box, Position>} */
+  #positions = new Map();
   /** @type {Box[]} Each box before those that it leads to, but for cycles. */
   #order = [];
   height = GAP;
@@ -22,12 +22,12 @@ export class Layout {
   /** @param {Box[]} boxes */
   constructor(boxes) {
     const ranked = boxes.toSorted(
-      (a, b) => Number(b.lit) - Number(a.lit) || a.name.localeCompare(b.name),
+      (a, b) => Number(b.highlighted) - Number(a.highlighted) || a.name.localeCompare(b.name),
     );
-    const entrances = ranked.filter((box) => !box.incoming.length);
+    const roots = ranked.filter((box) => !box.incoming.length);
     // A cycle may have no entrance.
-    for (const box of [...entrances, ...ranked.filter((box) => box.outgoing.length)]) {
-      if (this.#places.has(box)) continue;
+    for (const box of [...roots, ...ranked.filter((box) => box.outgoing.length)]) {
+      if (this.#positions.has(box)) continue;
       this.#walk(box);
       this.height += GAP;
     }
@@ -41,7 +41,7 @@ export class Layout {
 
   /** @param {Box} box */
   of(box) {
-    return /** @type {Place} */ (this.#places.get(box));
+    return /** @type {Position} */ (this.#positions.get(box));
   }
 
   /**
@@ -57,14 +57,14 @@ export class Layout {
   #walk(box, parent) {
     const [top, height] = [this.height, Math.max(HEIGHT, box.incoming.length * PORT + 4)];
     const [supply, demand] = box.kind === "exchange" ? [box.rate, 0] : [0, box.rate];
-    const place = { column: 0, y: 0, height, parent, supply, demand };
-    this.#places.set(box, place);
+    const position = { column: 0, y: 0, height, parent, supply, demand };
+    this.#positions.set(box, position);
     for (const { to } of box.outgoing) {
-      if (!this.#places.has(to)) this.#walk(to, box);
-      place.demand += this.of(to).demand;
+      if (!this.#positions.has(to)) this.#walk(to, box);
+      position.demand += this.of(to).demand;
     }
     this.height = Math.max(this.height, top + height + GAP);
-    place.y = (top + this.height - GAP) / 2;
+    position.y = (top + this.height - GAP) / 2;
     this.#order.unshift(box);
   }
 

@@ -14,34 +14,36 @@ const KEY_WIDTH = 125;
 const STROKE_MAX = 14;
 
 /**
- * @typedef {object} Setting
+ * @typedef {object} PictureOptions
  * @property {string} vhost
- * @property {number} room The width that is there; a picture that needs more scrolls.
+ * @property {number} availableWidth The width that is there; a picture that needs more scrolls.
  * @property {boolean} isTraced
  * @property {(exchange: string) => void} toggle
  */
 
-/** @param {Box[]} boxes @param {Setting} setting */
-export function picture(boxes, setting) {
+/** @param {Box[]} boxes @param {PictureOptions} options */
+export function picture(boxes, options) {
   const layout = new Layout(boxes);
   const fixed = 2 * MARGIN + QUEUE_WIDTH;
-  const step = Math.max(COLUMN_MIN, (setting.room - fixed) / layout.lastColumn);
+  const step = Math.max(COLUMN_MIN, (options.availableWidth - fixed) / layout.lastColumn);
   const left = (/** @type {Box} */ box) => MARGIN + layout.of(box).column * step;
-  const edges = boxes.flatMap((box) => box.outgoing).sort((a, b) => Number(a.lit) - Number(b.lit));
+  const edges = boxes
+    .flatMap((box) => box.outgoing)
+    .sort((a, b) => Number(a.highlighted) - Number(b.highlighted));
   const busiest = Math.max(1, ...edges.map((edge) => layout.traffic(edge)));
   const drawn = edges.map((edge) => {
     const [x, y] = [left(edge.to), port(edge, layout)];
     const start = [left(edge.from) + EXCHANGE_WIDTH, layout.of(edge.from).y];
     // A box's row is free to the right of its parent, so an edge joins the row there.
     const parent = layout.of(edge.to).parent ?? edge.from;
-    const turned = Math.max(left(edge.from), left(parent)) + step - KEY_WIDTH;
-    const d = x > start[0] ? forward(start, turned, [x, y]) : backward(start, [x, y]);
+    const bendX = Math.max(left(edge.from), left(parent)) + step - KEY_WIDTH;
+    const d = x > start[0] ? forward(start, bendX, [x, y]) : backward(start, [x, y]);
     return edgeShape(edge, d, [x, y], layout.traffic(edge) / busiest);
   });
   return svg(
     "svg",
     {
-      class: setting.isTraced ? "topology traced" : "topology",
+      class: options.isTraced ? "topology traced" : "topology",
       width: fixed + step * layout.lastColumn,
       height: layout.height,
     },
@@ -49,7 +51,7 @@ export function picture(boxes, setting) {
     svg(
       "g",
       {},
-      boxes.map((box) => boxShape(box, left(box), layout, setting)),
+      boxes.map((box) => boxShape(box, left(box), layout, options)),
     ),
   );
 }
@@ -60,10 +62,10 @@ function port(edge, layout) {
   return layout.of(edge.to).y + (all.indexOf(edge) - (all.length - 1) / 2) * PORT;
 }
 
-/** @param {number[]} start @param {number} turned @param {number[]} end */
-function forward([x0, y0], turned, [x, y]) {
-  const middle = (x0 + turned) / 2;
-  return `M${x0} ${y0}C${middle} ${y0} ${middle} ${y} ${turned} ${y}H${x}`;
+/** @param {number[]} start @param {number} bendX @param {number[]} end */
+function forward([x0, y0], bendX, [x, y]) {
+  const middle = (x0 + bendX) / 2;
+  return `M${x0} ${y0}C${middle} ${y0} ${middle} ${y} ${bendX} ${y}H${x}`;
 }
 
 /** @param {number[]} start @param {number[]} end The edge that closes a cycle runs below its boxes. */
@@ -73,15 +75,15 @@ function backward([x0, y0], [x, y]) {
 }
 
 /** @param {Edge} edge @param {string} d @param {number[]} end @param {number} share */
-function edgeShape({ from, to, label, why, lit, dashed }, d, [x, y], share) {
-  const classes = ["edge", lit && "lit", dashed && "dashed", share > 0 && "flowing"];
+function edgeShape({ from, to, label, why, highlighted, dashed }, d, [x, y], share) {
+  const classes = ["edge", highlighted && "lit", dashed && "dashed", share > 0 && "flowing"];
   const key = shortened(label, 16);
   const width = [...key].length * 6.7 + 10;
   return svg(
     "g",
     classes.filter(Boolean).join(" "),
     svg("title", {}, `${from.label} → ${to.label}\n${why}`),
-    svg("path", { d, "stroke-width": (lit ? 2.5 : 1.5) + STROKE_MAX * share }),
+    svg("path", { d, "stroke-width": (highlighted ? 2.5 : 1.5) + STROKE_MAX * share }),
     key &&
       x > KEY_WIDTH && [
         svg("rect", { x: x - 8 - width, y: y - 9, width, height: 18, rx: 5 }),
@@ -90,7 +92,7 @@ function edgeShape({ from, to, label, why, lit, dashed }, d, [x, y], share) {
   );
 }
 
-/** @param {Box} box @param {number} x @param {Layout} layout @param {Setting} setting */
+/** @param {Box} box @param {number} x @param {Layout} layout @param {PictureOptions} options */
 function boxShape(box, x, layout, { vhost, toggle }) {
   const { y, height } = layout.of(box);
   const isExchange = box.kind === "exchange";
@@ -107,7 +109,7 @@ function boxShape(box, x, layout, { vhost, toggle }) {
       : { href: address(`${box.kind}s`, vhost, box.name) };
   return svg(
     "a",
-    { class: `box ${box.kind} ${box.lit ? "lit" : ""}`, ...action },
+    { class: `box ${box.kind} ${box.highlighted ? "lit" : ""}`, ...action },
     svg("title", {}, box.label),
     svg("rect", {
       x,

@@ -3,7 +3,7 @@
 /** @import { Channel, Page } from "../api.js" */
 /** @import { Column } from "../parts/table.js" */
 import { get, path } from "../lib/api.js";
-import { counted, number, rate } from "../lib/format.js";
+import { number, pluralize, rate } from "../lib/format.js";
 import { scope } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { consumersCard } from "../parts/consumers.js";
@@ -48,7 +48,7 @@ export class ChannelsView extends View {
   /** @param {Page<Channel>} page */
   render(page) {
     return [
-      heading("Channels", counted(page.total_count, "channel")),
+      heading("Channels", pluralize(page.total_count, "channel")),
       this.#listing.card(page, "channels", channelColumns(), "address"),
     ];
   }

@@ -4,7 +4,7 @@
 /** @import { Column } from "../parts/table.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { bytes, counted, plain, rate } from "../lib/format.js";
+import { bytes, plain, pluralize, rate } from "../lib/format.js";
 import { has, scope, session } from "../lib/session.js";
 import { address, View } from "../lib/view.js";
 import { destroyButton } from "../parts/dialog.js";
@@ -28,7 +28,7 @@ export class ConnectionsView extends View {
   /** @param {Page<Connection>} page */
   render(page) {
     return [
-      heading("Connections", counted(page.total_count, "connection")),
+      heading("Connections", pluralize(page.total_count, "connection")),
       this.#listing.card(page, "connections", columns(), "address or connection name"),
     ];
   }
@@ -75,12 +75,12 @@ export class ConnectionView extends View {
   /** @param {[Connection, Page<Channel>]} data */
   render([connection, channels]) {
     const { name, user, vhost } = connection;
-    const loss =
+    const consequence =
       "Its unacknowledged messages go back to their queues, and its exclusive queues are deleted.";
     const close = destroyButton(
       "Close",
       `connection “${name}” of ${user}`,
-      loss,
+      consequence,
       () => path`connections/${name}`,
       address("connections"),
     );

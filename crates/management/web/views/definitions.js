@@ -1,27 +1,27 @@
 // Definitions out to a file, and in from one after a dry run.
 
-/** @import { Imported } from "../api.js" */
+/** @import { ImportReport } from "../api.js" */
 import { post, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { reason } from "../lib/format.js";
 import { loadSession, scope, session } from "../lib/session.js";
 import { View } from "../lib/view.js";
-import { actionButton, ask } from "../parts/dialog.js";
+import { actionButton, openDialog } from "../parts/dialog.js";
 import { input } from "../parts/fields.js";
 import { table } from "../parts/table.js";
 import { button, card, heading, notice } from "../parts/widgets.js";
 
-/** @typedef {{file: File, report?: Imported, refusal?: string}} Trial */
-/** @typedef {{target: string, whole: string}} Data */
+/** @typedef {{file: File, report?: ImportReport, errorMessage?: string}} DryRun */
+/** @typedef {{target: string, scopeName: string}} Data */
 
 /** @extends {View<Data>} */
 export class DefinitionsView extends View {
-  /** @type {Trial | undefined} */
-  #trial;
+  /** @type {DryRun | undefined} */
+  #dryRun;
   /** It stays the same if the virtual host is deleted: a file must go where it was tried. */
   #data = {
     target: scope.narrow("definitions"),
-    whole: scope.get() ? `virtual host “${scope.get()}”` : "the whole cluster",
+    scopeName: scope.get() ? `virtual host “${scope.get()}”` : "the whole cluster",
   };
 
   async load() {
@@ -30,11 +30,11 @@ export class DefinitionsView extends View {
   }
 
   /** @param {Data} data */
-  render({ target, whole }) {
+  render({ target, scopeName }) {
     const onchange = (/** @type {Event} */ event) =>
-      this.#try(/** @type {HTMLInputElement} */ (event.target));
+      this.#startDryRun(/** @type {HTMLInputElement} */ (event.target));
     return [
-      heading("Definitions", `Of ${whole}, in RabbitMQ's format`),
+      heading("Definitions", `Of ${scopeName}, in RabbitMQ's format`),
       h(
         "div",
         "columns",
@@ -65,53 +65,53 @@ export class DefinitionsView extends View {
           ),
         ),
       ),
-      this.#trial && this.#outcome(this.#trial),
+      this.#dryRun && this.#outcome(this.#dryRun),
     ];
   }
 
   /** @param {HTMLInputElement} chooser */
-  async #try(chooser) {
+  async #startDryRun(chooser) {
     const file = chooser.files?.[0];
     if (!file) return;
     // The same file can be chosen again once it is mended.
     chooser.value = "";
-    /** @type {Trial} */
-    const trial = { file };
-    this.#trial = trial;
+    /** @type {DryRun} */
+    const dryRun = { file };
+    this.#dryRun = dryRun;
     this.draw();
     try {
-      trial.report = await post(`${this.#data.target}?dry_run=true`, file);
+      dryRun.report = await post(`${this.#data.target}?dry_run=true`, file);
     } catch (error) {
-      trial.refusal = reason(error);
+      dryRun.errorMessage = reason(error);
     }
     this.draw();
   }
 
-  /** @param {Trial} trial */
-  #outcome({ file, report, refusal }) {
-    if (refusal) return notice("bad", `“${file.name}” cannot be imported`, refusal);
+  /** @param {DryRun} dryRun */
+  #outcome({ file, report, errorMessage }) {
+    if (errorMessage) return notice("bad", `“${file.name}” cannot be imported`, errorMessage);
     if (!report) return notice("accent", `Trying “${file.name}”…`);
     const confirm = () =>
-      ask({
-        title: `Import “${file.name}” into ${this.#data.whole}?`,
+      openDialog({
+        title: `Import “${file.name}” into ${this.#data.scopeName}?`,
         verb: "Import",
         body: h("p", "", "Users, permissions and policies that exist become what the file says."),
         act: async () => {
           await send("POST", this.#data.target, file);
-          this.#trial = undefined;
+          this.#dryRun = undefined;
           return "Imported.";
         },
       });
     return card(
       `Dry run of “${file.name}”`,
-      described(report),
+      reportTables(report),
       button("Import", confirm, "primary"),
     );
   }
 }
 
-/** @param {Imported} report */
-function described(report) {
+/** @param {ImportReport} report */
+function reportTables(report) {
   const kinds = Object.keys(report.creates).filter((kind) => report[kind] || report.changes[kind]);
   return [
     table(kinds, "The file defines nothing.", [

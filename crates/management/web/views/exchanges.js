@@ -1,13 +1,13 @@
 // Exchanges: their list, and one of them.
 
-/** @import { Binding, Declared, Page, Permitted } from "../api.js" */
+/** @import { Binding, QueueOrExchange, Page, AllowedNames } from "../api.js" */
 import { get, path, put, search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { counted, number, rate } from "../lib/format.js";
+import { number, pluralize, rate } from "../lib/format.js";
 import { permitted, scope, vhostsToDeclareIn } from "../lib/session.js";
 import { address, View } from "../lib/view.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
-import { ask, destroyButton } from "../parts/dialog.js";
+import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { publishButton } from "../parts/publish.js";
@@ -20,28 +20,28 @@ import {
   facts,
   features,
   heading,
+  noPermissionNotice,
   notice,
   pairs,
-  unpermitted,
 } from "../parts/widgets.js";
 
 const TYPES = ["direct", "topic", "fanout", "headers", "x-consistent-hash", "x-delayed-message"];
 const ARGUMENTS = ["alternate-exchange", "hash-header", "hash-property", "x-delayed-type"];
 
-/** @extends {View<Page<Declared>>} */
+/** @extends {View<Page<QueueOrExchange>>} */
 export class ExchangesView extends View {
-  /** @type {Listing<Declared>} */
+  /** @type {Listing<QueueOrExchange>} */
   #listing = new Listing(this);
 
   load() {
     return this.#listing.load(scope.narrow("exchanges"));
   }
 
-  /** @param {Page<Declared>} page */
+  /** @param {Page<QueueOrExchange>} page */
   render(page) {
     const add = vhostsToDeclareIn().length > 0 && button("Add exchange", declare, "primary");
     return [
-      heading("Exchanges", counted(page.total_count, "exchange"), add),
+      heading("Exchanges", pluralize(page.total_count, "exchange"), add),
       this.#listing.card(page, "exchanges", [
         { title: "Name", cell: (e) => exchangeLink(e.vhost, e.name), sort: "name" },
         vhostColumn(),
@@ -61,7 +61,7 @@ export class ExchangesView extends View {
   }
 }
 
-/** @typedef {{exchange: Declared, from: Page<Binding>, to: Page<Binding>, may: Permitted, missing: string[]}} Data */
+/** @typedef {{exchange: QueueOrExchange, from: Page<Binding>, to: Page<Binding>, allowed: AllowedNames, missing: string[]}} Data */
 
 /** @extends {View<Data>} */
 export class ExchangeView extends View {
@@ -75,36 +75,36 @@ export class ExchangeView extends View {
       this.#from.load(),
       this.#to.load(),
     ]);
-    const [may, missing] = await Promise.all([
+    const [allowed, missing] = await Promise.all([
       permitted(vhost, [name, ...namesIn(from), ...namesIn(to)]),
       missingExchanges(vhost, [alternate(exchange)]),
     ]);
-    return { exchange, from, to, may, missing };
+    return { exchange, from, to, allowed, missing };
   }
 
   /** @param {Data} data */
-  render({ exchange, from, to, may, missing }) {
+  render({ exchange, from, to, allowed, missing }) {
     const [vhost, name] = this.names;
     const href = address("topology") + search({ vhost, exchange: name });
-    const loss = `Its bindings (${number(from.total_count + to.total_count)}) go with it. Queues stay.`;
+    const consequence = `Its bindings (${number(from.total_count + to.total_count)}) go with it. Queues stay.`;
     const { message_stats: stats, effective_policy_definition: byPolicy } = exchange;
     return [
       heading(
         name,
         [`Exchange in ${vhost}`, features(exchange)],
-        may.write.includes(name) && !exchange.internal && publishButton(vhost, name),
+        allowed.write.includes(name) && !exchange.internal && publishButton(vhost, name),
         h("a", { class: "button", href }, "Trace a message"),
-        may.configure.includes(name) &&
+        allowed.configure.includes(name) &&
           !name.startsWith("amq.") &&
           destroyButton(
             "Delete",
             `exchange “${name}” in ${vhost}`,
-            loss,
+            consequence,
             () => path`exchanges/${vhost}/${name}`,
             address("exchanges"),
           ),
       ),
-      unpermitted(exchange, "exchange", may),
+      noPermissionNotice(exchange, "exchange", allowed),
       missing.length > 0 &&
         notice(
           "warn",
@@ -120,20 +120,20 @@ export class ExchangeView extends View {
           "By policy": !!byPolicy && Object.keys(byPolicy).length > 0 && pairs(byPolicy),
         }),
       ),
-      this.#from.card("Routes to", from, may),
-      this.#to.card("Receives from", to, may),
+      this.#from.card("Routes to", from, allowed),
+      this.#to.card("Receives from", to, allowed),
     ];
   }
 }
 
-/** @param {Declared} exchange An argument wins over a policy. */
-function alternate({ arguments: given, effective_policy_definition: byPolicy }) {
-  const name = given["alternate-exchange"] ?? byPolicy?.["alternate-exchange"];
+/** @param {QueueOrExchange} exchange An argument wins over a policy. */
+function alternate({ arguments: provided, effective_policy_definition: byPolicy }) {
+  const name = provided["alternate-exchange"] ?? byPolicy?.["alternate-exchange"];
   return typeof name === "string" ? name : undefined;
 }
 
 function declare() {
-  ask({
+  openDialog({
     title: "Add an exchange",
     verb: "Add",
     body: [

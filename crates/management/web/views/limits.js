@@ -5,7 +5,7 @@ import { path, put } from "../lib/api.js";
 import { number } from "../lib/format.js";
 import { has, scope } from "../lib/session.js";
 import { View } from "../lib/view.js";
-import { ask, destroyButton } from "../parts/dialog.js";
+import { destroyButton, openDialog } from "../parts/dialog.js";
 import { input, select, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { table } from "../parts/table.js";
@@ -37,18 +37,18 @@ export class LimitsView extends View {
       scope.narrow("vhost-limits"),
       ...(has("administrator") ? ["user-limits"] : []),
     ];
-    return Promise.all(targets.map((target, place) => this.#listings[place].load(target)));
+    return Promise.all(targets.map((target, index) => this.#listings[index].load(target)));
   }
 
   /** @param {Page<Limits>[]} pages */
   render(pages) {
-    const cards = pages.map((page, place) => {
-      const kind = KINDS[place];
+    const cards = pages.map((page, index) => {
+      const kind = KINDS[index];
       const add = has("administrator") && button("Set", () => set(kind));
       return card(
         `${kind.owner}s`,
         limits(kind, page.items),
-        this.#listings[place].pager(page),
+        this.#listings[index].pager(page),
         add,
       );
     });
@@ -62,12 +62,12 @@ export class LimitsView extends View {
 /** @param {Kind} kind @param {Limits[]} all */
 function limits({ route, owner }, all) {
   const rows = all.flatMap(({ vhost, user, value }) =>
-    Object.entries(value).map(([name, most]) => ({ of: vhost ?? user ?? "", name, most })),
+    Object.entries(value).map(([name, limit]) => ({ of: vhost ?? user ?? "", name, limit })),
   );
   return table(rows, "No limits.", [
     { title: owner, cell: ({ of }) => of },
     { title: "Limit", cell: ({ name }) => name },
-    { title: "Value", cell: ({ most }) => (most < 0 ? "unlimited" : number(most)), end: true },
+    { title: "Value", cell: ({ limit }) => (limit < 0 ? "unlimited" : number(limit)), end: true },
     has("administrator") && {
       title: "",
       cell: ({ of, name }) =>
@@ -84,7 +84,7 @@ function limits({ route, owner }, all) {
 
 /** @param {Kind} kind */
 function set({ route, names, field }) {
-  ask({
+  openDialog({
     title: "Set a limit",
     verb: "Save",
     body: [

@@ -3,7 +3,7 @@
 /** @import { Log } from "../api.js" */
 import { get } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
-import { counted } from "../lib/format.js";
+import { pluralize } from "../lib/format.js";
 import { View } from "../lib/view.js";
 import { button, empty, heading } from "../parts/widgets.js";
 
@@ -39,13 +39,13 @@ export class LogView extends View {
   render({ node, lines }) {
     const part = this.query.get("find") ?? "";
     const found = lines.filter(({ text }) => text.toLowerCase().includes(part.toLowerCase()));
-    const oninput = withValue((find) => this.choose({ find }));
+    const oninput = withValue((find) => this.setQuery({ find }));
     const toggle = () => {
       this.#isPaused = !this.#isPaused;
       this.refresh();
     };
     return [
-      heading("Log", `The last ${counted(lines.length, "line")} of ${node}`),
+      heading("Log", `The last ${pluralize(lines.length, "line")} of ${node}`),
       h(
         "section",
         "card",

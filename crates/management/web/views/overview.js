@@ -1,19 +1,19 @@
 // The first view: troubles, traffic, nodes and the busiest queues.
 
 /** @import { History, Member, Ring, Totals } from "../api.js" */
-/** @import { Findings } from "../parts/problems.js" */
-import { get, path, Refusal } from "../lib/api.js";
+/** @import { ClusterHealth } from "../parts/problems.js" */
+import { ApiError, get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { bytes, counted, duration, number } from "../lib/format.js";
+import { bytes, duration, number, pluralize } from "../lib/format.js";
 import { has, scope, session } from "../lib/session.js";
-import { holdsShards, unled } from "../lib/shards.js";
+import { hostsShards, leaderlessCount } from "../lib/shards.js";
 import { View } from "../lib/view.js";
 import { CHECKS, problems } from "../parts/problems.js";
 import { table, vhostColumn } from "../parts/table.js";
 import { traffic } from "../parts/traffic.js";
 import { badge, card, empty, facts, heading, link, state } from "../parts/widgets.js";
 
-/** @typedef {Findings & {totals: Totals | undefined}} Data */
+/** @typedef {ClusterHealth & {totals: Totals | undefined}} Data */
 
 /** @extends {View<Data>} */
 export class OverviewView extends View {
@@ -38,10 +38,10 @@ export class OverviewView extends View {
   render(data) {
     const { overview, history, nodes, totals } = data;
     const kinds = ["queue", "exchange", "connection", "channel", "consumer"];
-    const counts = kinds.map((kind) => badge(counted(overview.object_totals[`${kind}s`], kind)));
+    const counts = kinds.map((kind) => badge(pluralize(overview.object_totals[`${kind}s`], kind)));
     const about = `Cluster ${session.cluster_name} · Warren ${overview.product_version}`;
     // Queues that nobody serves count as empty, and a sum without them would look like a loss.
-    const isPartial = !!data.checks[0] || unled(data.ring) > 0;
+    const isPartial = !!data.checks[0] || leaderlessCount(data.ring) > 0;
     const sums = totals ?? { ...overview.queue_totals, message_stats: overview.message_stats };
     return [
       heading("Overview", about, totals ? badge(`Messages of ${scope.get()}`) : counts),
@@ -64,12 +64,12 @@ async function failureOf(check) {
     await get(check);
     return "";
   } catch (error) {
-    if (error instanceof Refusal && error.status === 503) return error.message;
+    if (error instanceof ApiError && error.status === 503) return error.message;
     throw error;
   }
 }
 
-/** @param {Member} node @param {Findings} findings */
+/** @param {Member} node @param {ClusterHealth} health */
 function nodeCard(node, { overview: { listeners = [] }, history, ring }) {
   if (!node.running) return card(node.name, empty("It does not answer."), state("down"));
   const links = node.cluster_links.map(({ name }) => name).sort();
@@ -77,7 +77,7 @@ function nodeCard(node, { overview: { listeners = [] }, history, ring }) {
   const used = load?.processors_used;
   const body = facts({
     Load: gauge(
-      `${number(used && (100 * used) / node.processors)}% of ${counted(node.processors, "core")}`,
+      `${number(used && (100 * used) / node.processors)}% of ${pluralize(node.processors, "core")}`,
       used ?? 0,
       node.processors,
     ),
@@ -87,7 +87,7 @@ function nodeCard(node, { overview: { listeners = [] }, history, ring }) {
       node.mem_limit,
     ),
     Disk: `${bytes(node.disk_free)} free`,
-    Clients: counted(node.connections, "connection"),
+    Clients: pluralize(node.connections, "connection"),
     Ports: h(
       "span",
       "row",
@@ -111,16 +111,16 @@ function nodeCard(node, { overview: { listeners = [] }, history, ring }) {
 function condition(node, ring) {
   if (node.mem_alarm || node.disk_free_alarm) return "alarm";
   if (!node.serves_clients) return "not serving";
-  if (node.being_drained) return holdsShards(ring, node.name) ? "draining" : "drained";
+  if (node.being_drained) return hostsShards(ring, node.name) ? "draining" : "drained";
   return "running";
 }
 
-/** @param {string} words @param {number} value @param {number} max */
-function gauge(words, value, max) {
+/** @param {string} text @param {number} value @param {number} max */
+function gauge(text, value, max) {
   return h(
     "label",
     "gauge",
-    words,
+    text,
     h("progress", { value, max, class: value > 0.85 * max && "warn" }),
   );
 }

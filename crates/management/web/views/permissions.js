@@ -5,7 +5,7 @@ import { path, put } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { scope } from "../lib/session.js";
 import { View } from "../lib/view.js";
-import { ask, destroyButton } from "../parts/dialog.js";
+import { destroyButton, openDialog } from "../parts/dialog.js";
 import { input, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { button, card, code, heading } from "../parts/widgets.js";
@@ -24,14 +24,14 @@ export class PermissionsView extends View {
   async load() {
     const [user, vhost] = [this.query.get("user"), scope.get()];
     const of = user ? path`users/${user}/` : vhost ? path`vhosts/${vhost}/` : "";
-    return Promise.all(KINDS.map(({ route }, place) => this.#listings[place].load(of + route)));
+    return Promise.all(KINDS.map(({ route }, index) => this.#listings[index].load(of + route)));
   }
 
   /** @param {Page<Permission>[]} pages */
   render(pages) {
     const user = this.query.get("user") ?? undefined;
-    const cards = KINDS.map((kind, place) => {
-      const [listing, page] = [this.#listings[place], pages[place]];
+    const cards = KINDS.map((kind, index) => {
+      const [listing, page] = [this.#listings[index], pages[index]];
       const body = listing.table(page, kind.route.replace("-", " "), [
         { title: "User", cell: (p) => p.user, sort: "user" },
         { title: "Virtual host", cell: (p) => p.vhost, sort: "vhost" },
@@ -65,36 +65,36 @@ export class PermissionsView extends View {
 
 /** @param {Kind} kind @param {Permission} permission */
 function removeButton({ route, isTopic }, { user, vhost, exchange = "" }) {
-  const loss = isTopic
+  const consequence = isTopic
     ? `The user may then use every routing key with “${exchange}”.`
     : "The user can then do nothing in this virtual host.";
   const target = () => path`${route}/${vhost}/${user}` + (isTopic ? path`/${exchange}` : "");
   return destroyButton(
     "Remove",
     `the ${route.replace("-", " ")} of “${user}” in ${vhost}`,
-    loss,
+    consequence,
     target,
   );
 }
 
-/** @param {Kind} kind @param {Partial<Permission>} given */
-function edit({ route, isTopic }, given) {
-  const fixed = { required: true, readonly: !!given.vhost };
-  ask({
+/** @param {Kind} kind @param {Partial<Permission>} provided */
+function edit({ route, isTopic }, provided) {
+  const fixed = { required: true, readonly: !!provided.vhost };
+  openDialog({
     title: `Set ${route.replace("-", " ")}`,
     verb: "Save",
     body: [
       h(
         "div",
         "beside",
-        input("User", "user", { ...fixed, value: given.user }),
-        vhostField(given.vhost ? [given.vhost] : undefined),
+        input("User", "user", { ...fixed, value: provided.user }),
+        vhostField(provided.vhost ? [provided.vhost] : undefined),
       ),
       isTopic
-        ? input("Exchange", "exchange", { ...fixed, value: given.exchange })
-        : input("Configure", "configure", { value: given.configure ?? ".*" }),
-      input("Write", "write", { value: given.write ?? ".*" }),
-      input("Read", "read", { value: given.read ?? ".*" }),
+        ? input("Exchange", "exchange", { ...fixed, value: provided.exchange })
+        : input("Configure", "configure", { value: provided.configure ?? ".*" }),
+      input("Write", "write", { value: provided.write ?? ".*" }),
+      input("Read", "read", { value: provided.read ?? ".*" }),
     ],
     act: ({ user, vhost, ...patterns }) => put(path`${route}/${vhost}/${user}`, patterns),
   });

@@ -3,17 +3,17 @@
 /** @import { Page, Policy, Preview } from "../api.js" */
 import { get, path, put } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { counted, number } from "../lib/format.js";
+import { number, pluralize } from "../lib/format.js";
 import { has, scope, vhosts } from "../lib/session.js";
 import { View } from "../lib/view.js";
-import { ask, destroyButton } from "../parts/dialog.js";
+import { destroyButton, openDialog } from "../parts/dialog.js";
 import { input, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { vhostColumn } from "../parts/table.js";
-import { mustBeNew } from "../parts/unique.js";
+import { ensureNameUnused } from "../parts/unique.js";
 import { badge, button, card, code, heading, pairs } from "../parts/widgets.js";
 
-const BOUNDS = [
+const LIMIT_KEYS = [
   "message-ttl",
   "expires",
   "max-length",
@@ -27,14 +27,14 @@ const KINDS = [
     title: "Policies",
     noun: "policy",
     tag: "policymaker",
-    keys: [...BOUNDS, "dead-letter-exchange", "dead-letter-routing-key", "alternate-exchange"],
+    keys: [...LIMIT_KEYS, "dead-letter-exchange", "dead-letter-routing-key", "alternate-exchange"],
   },
   {
     route: "operator-policies",
     title: "Operator policies",
     noun: "operator policy",
     tag: "administrator",
-    keys: BOUNDS,
+    keys: LIMIT_KEYS,
   },
 ];
 const APPLY_TO = ["queues", "classic_queues", "quorum_queues", "streams", "exchanges", "all"];
@@ -47,15 +47,15 @@ export class PoliciesView extends View {
 
   async load() {
     return Promise.all(
-      KINDS.map(({ route }, place) => this.#listings[place].load(scope.narrow(route))),
+      KINDS.map(({ route }, index) => this.#listings[index].load(scope.narrow(route))),
     );
   }
 
   /** @param {Page<Policy>[]} pages */
   render(pages) {
-    const cards = KINDS.map((kind, place) => {
-      const [listing, page] = [this.#listings[place], pages[place]];
-      const may = has(kind.tag) && vhosts().length > 0;
+    const cards = KINDS.map((kind, index) => {
+      const [listing, page] = [this.#listings[index], pages[index]];
+      const allowed = has(kind.tag) && vhosts().length > 0;
       const body = listing.table(page, kind.title.toLowerCase(), [
         { title: "Name", cell: (p) => p.name, sort: "name" },
         vhostColumn(),
@@ -63,7 +63,7 @@ export class PoliciesView extends View {
         { title: "Applies to", cell: (p) => p["apply-to"], wide: true },
         { title: "Definition", cell: (p) => pairs(p.definition) },
         { title: "Priority", count: (p) => p.priority, sort: "priority", wide: true },
-        may && {
+        allowed && {
           title: "",
           cell: (p) => [button("Edit", () => edit(kind, p)), deleteButton(kind, p)],
           end: true,
@@ -73,7 +73,7 @@ export class PoliciesView extends View {
         kind.title,
         body,
         listing.pager(page),
-        may && button(`Add ${kind.noun}`, () => edit(kind)),
+        allowed && button(`Add ${kind.noun}`, () => edit(kind)),
       );
     });
     return [
@@ -88,18 +88,18 @@ export class PoliciesView extends View {
 
 /** @param {Kind} kind @param {Policy} policy */
 function deleteButton({ route, noun }, { vhost, name }) {
-  const loss = "Its rules end at once, and the next one that matches applies.";
+  const consequence = "Its rules end at once, and the next one that matches applies.";
   return destroyButton(
     "Delete",
     `${noun} “${name}” in ${vhost}`,
-    loss,
+    consequence,
     () => path`${route}/${vhost}/${name}`,
   );
 }
 
 /** @param {Kind} kind @param {Policy} [policy] */
 function edit({ route, noun, keys }, policy) {
-  ask({
+  openDialog({
     title: `${policy ? "Edit" : "Add"} ${noun}`,
     verb: "Save",
     body: [
@@ -117,14 +117,14 @@ function edit({ route, noun, keys }, policy) {
       ),
       pairsField("Definition", "definition", keys, policy?.definition),
     ],
-    async preview({ vhost, definition: _, ...draft }) {
+    async preview({ vhost, definition: _, ...fields }) {
       return matches(
-        await get(path`policy-preview/${vhost}`, { ...draft, operator: route !== "policies" }),
+        await get(path`policy-preview/${vhost}`, { ...fields, operator: route !== "policies" }),
       );
     },
     async act({ vhost, name, priority, definition, ...rest }) {
       const target = path`${route}/${vhost}/${name}`;
-      if (!policy) await mustBeNew(target);
+      if (!policy) await ensureNameUnused(target);
       return put(target, {
         ...rest,
         priority: Number(priority),
@@ -144,7 +144,7 @@ function matches({ matched, outranked, complete, items }) {
     h(
       "p",
       "",
-      h("strong", "", `Matches ${complete ? "" : "at least "}${counted(matched, "name")}`),
+      h("strong", "", `Matches ${complete ? "" : "at least "}${pluralize(matched, "name")}`),
       outranked > 0 && `; another policy wins for ${number(outranked)}`,
     ),
     h("div", "row", named, matched > items.length && `and ${number(matched - items.length)} more`),

@@ -1,6 +1,6 @@
 // One queue: its traffic, rules, replicas, messages, consumers and bindings.
 
-/** @import { Binding, History, Page, Permitted, Queue, Replicas } from "../api.js" */
+/** @import { Binding, History, Page, AllowedNames, Queue, Replicas } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, number, rate } from "../lib/format.js";
@@ -10,7 +10,7 @@ import { Bindings, namesIn } from "../parts/bindings.js";
 import { consumersCard } from "../parts/consumers.js";
 import { Messages } from "../parts/messages.js";
 import { messageActions, parkedActions, queueActions } from "../parts/queue-actions.js";
-import { deadLetterRule, deadLetters, missingExchanges, rulesCard } from "../parts/rules.js";
+import { deadLetterSetting, deadLetters, missingExchanges, settingsCard } from "../parts/rules.js";
 import { table } from "../parts/table.js";
 import { traffic } from "../parts/traffic.js";
 import {
@@ -19,10 +19,10 @@ import {
   facts,
   features,
   heading,
+  noPermissionNotice,
   notice,
   pairs,
   state,
-  unpermitted,
 } from "../parts/widgets.js";
 
 /**
@@ -30,7 +30,7 @@ import {
  * @property {Queue} queue
  * @property {History} history
  * @property {Page<Binding>} bindings
- * @property {Permitted} may
+ * @property {AllowedNames} allowed
  * @property {Replicas | undefined} replicas
  * @property {string[]} missing Its dead-letter exchange, if that does not exist.
  */
@@ -41,18 +41,18 @@ export class QueueView extends View {
   #ready = new Messages(this, "messages");
   #parked = new Messages(this, "parked");
 
-  #lookAgain = () => {
-    this.#ready.lookAgain();
-    this.#parked.lookAgain();
+  #reloadMessages = () => {
+    this.#ready.reload();
+    this.#parked.reload();
   };
 
   connectedCallback() {
-    addEventListener("warren-change", this.#lookAgain);
+    addEventListener("warren-change", this.#reloadMessages);
     super.connectedCallback();
   }
 
   disconnectedCallback() {
-    removeEventListener("warren-change", this.#lookAgain);
+    removeEventListener("warren-change", this.#reloadMessages);
     super.disconnectedCallback();
   }
 
@@ -63,27 +63,27 @@ export class QueueView extends View {
       get("history", { vhost, queue: name }),
       this.#bindings.load(),
     ]);
-    const [may, replicas, missing] = await Promise.all([
+    const [allowed, replicas, missing] = await Promise.all([
       permitted(vhost, [name, "amq.default", ...namesIn(bindings)]),
       queue.members && get(path`queues/quorum/${vhost}/${name}/status`),
-      missingExchanges(vhost, [deadLetterRule(queue, "exchange")]),
+      missingExchanges(vhost, [deadLetterSetting(queue, "exchange")]),
     ]);
     // Their card goes, and must not come back with the messages of before.
-    if (!queue.messages_parked) this.#parked.forget();
-    return { queue, history, bindings, may, replicas, missing };
+    if (!queue.messages_parked) this.#parked.clear();
+    return { queue, history, bindings, allowed, replicas, missing };
   }
 
   /** @param {Data} data */
-  render({ queue, history, bindings, may, replicas, missing }) {
-    const reads = may.read.includes(queue.name) && !queue.exclusive;
+  render({ queue, history, bindings, allowed, replicas, missing }) {
+    const reads = allowed.read.includes(queue.name) && !queue.exclusive;
     const about = [
       `Queue in ${queue.vhost}`,
       features(queue),
       state(queue.paused ? "paused" : queue.state),
     ];
     return [
-      heading(queue.name, about, queueActions(queue, may)),
-      unpermitted(queue, "queue", may),
+      heading(queue.name, about, queueActions(queue, allowed)),
+      noPermissionNotice(queue, "queue", allowed),
       queue.paused &&
         notice(
           "warn",
@@ -95,21 +95,21 @@ export class QueueView extends View {
         "div",
         "columns narrow",
         card("Details", details(queue, missing)),
-        rulesCard(queue),
+        settingsCard(queue),
         replicasCard(queue, replicas),
       ),
-      reads ? this.#ready.card("Messages", messageActions(queue, may)) : unread(queue),
+      reads ? this.#ready.card("Messages", messageActions(queue, allowed)) : unreadableCard(queue),
       reads &&
         !!queue.messages_parked &&
-        this.#parked.card("Parked messages", parkedActions(queue, may)),
+        this.#parked.card("Parked messages", parkedActions(queue, allowed)),
       consumersCard(queue.consumer_details ?? []),
-      this.#bindings.card("Bindings", bindings, may),
+      this.#bindings.card("Bindings", bindings, allowed),
     ];
   }
 }
 
 /** @param {Queue} queue */
-function unread({ exclusive }) {
+function unreadableCard({ exclusive }) {
   const why = exclusive
     ? "Only the connection that has declared an exclusive queue may read or change it."
     : "Looking, moving and purging take the permission to read this queue.";

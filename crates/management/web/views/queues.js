@@ -3,10 +3,10 @@
 /** @import { Page, Queue } from "../api.js" */
 import { path, put } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { counted } from "../lib/format.js";
+import { pluralize } from "../lib/format.js";
 import { scope, vhostsToDeclareIn } from "../lib/session.js";
 import { View } from "../lib/view.js";
-import { ask } from "../parts/dialog.js";
+import { openDialog } from "../parts/dialog.js";
 import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { vhostColumn } from "../parts/table.js";
@@ -39,7 +39,7 @@ export class QueuesView extends View {
   render(page) {
     const add = vhostsToDeclareIn().length > 0 && button("Add queue", declare, "primary");
     return [
-      heading("Queues", counted(page.total_count, "queue"), add),
+      heading("Queues", pluralize(page.total_count, "queue"), add),
       this.#listing.card(page, "queues", [
         { title: "Name", cell: (q) => link("queues", q.vhost, q.name), sort: "name" },
         vhostColumn(),
@@ -81,7 +81,7 @@ export class QueuesView extends View {
 
 function declare() {
   const types = [["", "The virtual host's default"], "classic", "quorum"];
-  ask({
+  openDialog({
     title: "Add a queue",
     verb: "Add",
     body: [

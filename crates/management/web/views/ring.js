@@ -4,10 +4,10 @@
 /** @import { Scene } from "../parts/ring-picture.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { counted, number } from "../lib/format.js";
-import { served, unled } from "../lib/shards.js";
+import { number, pluralize } from "../lib/format.js";
+import { effectivePlacements, leaderlessCount } from "../lib/shards.js";
 import { View } from "../lib/view.js";
-import { unledNotice } from "../parts/problems.js";
+import { leaderlessNotice } from "../parts/problems.js";
 import { ringPicture } from "../parts/ring-picture.js";
 import { table } from "../parts/table.js";
 import { badge, button, card, heading, notice } from "../parts/widgets.js";
@@ -28,13 +28,13 @@ export class RingView extends View {
     const members = ring.members.toSorted((a, b) => a.name.localeCompare(b.name));
     const isUp = (/** @type {string | null} */ node) =>
       members.some(({ name, up }) => up && name === node);
-    const now = served(ring);
+    const now = effectivePlacements(ring);
     const moves = whatIf ? movesOf(now, whatIf) : ring.moves;
     /** @type {Scene} */
     const scene = {
       shards: whatIf ? now.map((p) => ({ ...p, leader: whatIf.leaders[p.shard] })) : now,
-      marks: new Map(moves.map(({ shard, from, to }) => [shard, whatIf ? from : (to ?? from)])),
-      dimsOthers: !!whatIf,
+      markers: new Map(moves.map(({ shard, from, to }) => [shard, whatIf ? from : (to ?? from)])),
+      dimUnmarked: !!whatIf,
       isUp: (node) => isUp(node) !== (node === whatIf?.node),
       tone: (node) =>
         node ? `node-${members.findIndex(({ name }) => name === node) % COLOURS}` : "bad",
@@ -45,7 +45,7 @@ export class RingView extends View {
     const legend = `The wide band is the leader, the thin ones are its followers. A dot marks ${whatIf ? "today's leader" : "a move"}.`;
     return [
       heading("Ring", "Every durable queue lives in a shard, whose leader serves it."),
-      unled(ring) > 0 && unledNotice(unled(ring)),
+      leaderlessCount(ring) > 0 && leaderlessNotice(leaderlessCount(ring)),
       h(
         "div",
         "columns top",
@@ -57,7 +57,7 @@ export class RingView extends View {
           "div",
           "stack",
           card("Nodes", this.#nodes(members, now, scene)),
-          whatIf && verdict(whatIf),
+          whatIf && impactNotice(whatIf),
           card(whatIf ? "Would move" : "Moving", movesTable(moves)),
         ),
       ),
@@ -84,8 +84,8 @@ export class RingView extends View {
         title: "",
         cell: ({ name, up }) =>
           name === this.query.get("if")
-            ? button("Back to now", () => this.choose({ if: "" }))
-            : button(up ? "If it is lost" : "If it returns", () => this.choose({ if: name })),
+            ? button("Back to now", () => this.setQuery({ if: "" }))
+            : button(up ? "If it is lost" : "If it returns", () => this.setQuery({ if: name })),
         end: true,
       },
     ]);
@@ -104,15 +104,15 @@ function movesOf(now, { leaders }) {
 }
 
 /** @param {WhatIf} whatIf */
-function verdict({ event, leaders, cluster_has_majority, queues_lost, connections_lost }) {
+function impactNotice({ event, leaders, cluster_has_majority, queues_lost, connections_lost }) {
   if (!cluster_has_majority)
     return notice("bad", "The cluster would stand still", "No majority of its nodes would be up.");
   const lost = leaders.filter((leader) => !leader).length;
   const cost =
     event === "return"
       ? "The node takes its shards back as it catches up."
-      : `${counted(connections_lost, "connection")} would break, and ${counted(queues_lost, "queue")} in its memory would be lost.`;
-  if (lost) return notice("bad", `${counted(lost, "shard")} would have no majority`, cost);
+      : `${pluralize(connections_lost, "connection")} would break, and ${pluralize(queues_lost, "queue")} in its memory would be lost.`;
+  if (lost) return notice("bad", `${pluralize(lost, "shard")} would have no majority`, cost);
   return notice(queues_lost ? "warn" : "good", "Every durable queue would be served", cost);
 }
 

@@ -3,7 +3,7 @@
 /** @import { Explanation, Topology } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
-import { counted, exchangeName, number, plain, reason } from "../lib/format.js";
+import { exchangeName, number, plain, pluralize, reason } from "../lib/format.js";
 import { scope, vhosts } from "../lib/session.js";
 import { TYPING_MS, View } from "../lib/view.js";
 import { destination } from "../parts/bindings.js";
@@ -14,7 +14,7 @@ import { badge, card, code, empty, heading, notice, pairs } from "../parts/widge
 import { Graph, matchesHeaders } from "../topology/graph.js";
 import { picture } from "../topology/picture.js";
 
-const VERDICTS_MAX = 15;
+const BINDING_ROWS_MAX = 15;
 
 /** @typedef {{vhost: string, topology: Topology, trace: Explanation | undefined, missing: string[]}} Data */
 
@@ -25,7 +25,7 @@ export class TopologyView extends View {
 
   connectedCallback() {
     // Whoever gets the link has another scope, and maybe another first virtual host.
-    this.record({ vhost: this.query.get("vhost") || (scope.get() ?? vhosts()[0] ?? "") });
+    this.updateUrl({ vhost: this.query.get("vhost") || (scope.get() ?? vhosts()[0] ?? "") });
     super.connectedCallback();
   }
 
@@ -56,7 +56,7 @@ export class TopologyView extends View {
   /** @param {Data} data */
   render(data) {
     const { vhost, topology, trace } = data;
-    const onchange = withValue((vhost) => this.choose({ vhost }));
+    const onchange = withValue((vhost) => this.setQuery({ vhost }));
     return [
       heading(
         "Topology",
@@ -71,13 +71,14 @@ export class TopologyView extends View {
         h("span", "muted", "Nothing is published"),
       ),
       this.#picture(data),
-      !!trace?.steps.length && card("Why", verdicts(vhost, trace, this.query.get("name") ?? "")),
+      !!trace?.steps.length &&
+        card("Why", bindingResults(vhost, trace, this.query.get("name") ?? "")),
     ];
   }
 
   /** @param {string} name */
   #bound(name) {
-    const oninput = withValue((value) => this.choose({ [name]: value }, TYPING_MS));
+    const oninput = withValue((value) => this.setQuery({ [name]: value }, TYPING_MS));
     return { value: this.query.get(name), oninput };
   }
 
@@ -117,8 +118,13 @@ export class TopologyView extends View {
       if (!this.#unfolded.delete(name)) this.#unfolded.add(name);
       this.draw();
     };
-    const setting = { vhost, room: this.clientWidth - 4, isTraced: !!trace?.steps.length, toggle };
-    const drawn = graph.boxes.size > 0 && picture([...graph.boxes.values()], setting);
+    const options = {
+      vhost,
+      availableWidth: this.clientWidth - 4,
+      isTraced: !!trace?.steps.length,
+      toggle,
+    };
+    const drawn = graph.boxes.size > 0 && picture([...graph.boxes.values()], options);
     const isCut = drawn && Number(drawn.getAttribute("width")) > this.clientWidth;
     const quiet = topology.exchange_count - topology.exchanges.length;
     const label = "Find names and keys";
@@ -137,8 +143,8 @@ export class TopologyView extends View {
         h(
           "span",
           "muted",
-          `${number(graph.bindings)} of ${counted(topology.binding_count, "binding")} shown`,
-          quiet > 0 && `; ${counted(quiet, "quieter exchange")} left out`,
+          `${number(graph.bindings)} of ${pluralize(topology.binding_count, "binding")} shown`,
+          quiet > 0 && `; ${pluralize(quiet, "quieter exchange")} left out`,
         ),
         isCut && badge("Scroll sideways for the rest →", "accent"),
       ),
@@ -180,13 +186,13 @@ function outcome({ failure, error, unroutable, queues }) {
     .join(", ");
   return notice(
     "good",
-    `It would reach ${counted(queues.length, "queue")}`,
+    `It would reach ${pluralize(queues.length, "queue")}`,
     queues.length > 8 ? `${names}, …` : names,
   );
 }
 
 /** @param {string} vhost @param {Explanation} trace @param {string} part */
-function verdicts(vhost, { steps }, part) {
+function bindingResults(vhost, { steps }, part) {
   const fits = (/** @type {string} */ text) => text.toLowerCase().includes(part.toLowerCase());
   const all = steps.flatMap(({ exchange, type, bindings }) =>
     bindings.map((b) => ({ exchange, type, ...b })),
@@ -194,7 +200,7 @@ function verdicts(vhost, { steps }, part) {
   const rows = all
     .filter((b) => b.matched || [b.exchange, b.destination, b.routing_key].some(fits))
     .sort((a, b) => Number(b.matched) - Number(a.matched))
-    .slice(0, VERDICTS_MAX);
+    .slice(0, BINDING_ROWS_MAX);
   return [
     table(rows, "No bindings.", [
       { title: "Exchange", cell: (b) => exchangeName(b.exchange), wide: true },
@@ -213,7 +219,7 @@ function verdicts(vhost, { steps }, part) {
       h(
         "footer",
         "muted",
-        `${counted(all.length - rows.length, "more binding")}: find them by name or key above.`,
+        `${pluralize(all.length - rows.length, "more binding")}: find them by name or key above.`,
       ),
   ];
 }

@@ -3,12 +3,12 @@
 /** @import { Page, User } from "../api.js" */
 import { get, path, put, search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { counted } from "../lib/format.js";
+import { pluralize } from "../lib/format.js";
 import { address, View } from "../lib/view.js";
-import { ask, destroyButton } from "../parts/dialog.js";
+import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, input, nameField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
-import { mustBeNew } from "../parts/unique.js";
+import { ensureNameUnused } from "../parts/unique.js";
 import { badge, button, heading } from "../parts/widgets.js";
 
 const TAGS = {
@@ -36,7 +36,7 @@ export class UsersView extends View {
   render([page, without]) {
     const lockedOut = new Set(without.map(({ name }) => name));
     return [
-      heading("Users", counted(page.total_count, "user"), button("Add user", edit, "primary")),
+      heading("Users", pluralize(page.total_count, "user"), button("Add user", edit, "primary")),
       this.#listing.card(page, "users", [
         {
           title: "Name",
@@ -64,17 +64,17 @@ export class UsersView extends View {
 
 /** @param {User} user */
 function actions(user) {
-  const loss = "Its permissions and limits go with it, and its connections are closed.";
+  const consequence = "Its permissions and limits go with it, and its connections are closed.";
   return [
     button("Edit", () => edit(user)),
-    destroyButton("Delete", `user “${user.name}”`, loss, () => path`users/${user.name}`),
+    destroyButton("Delete", `user “${user.name}”`, consequence, () => path`users/${user.name}`),
   ];
 }
 
 /** @param {User} [user] */
 function edit(user) {
   const known = Object.keys(TAGS);
-  ask({
+  openDialog({
     title: user ? "Edit the user" : "Add a user",
     verb: "Save",
     body: [
@@ -84,13 +84,13 @@ function edit(user) {
         autocomplete: "new-password",
         placeholder: user ? "Unchanged" : "None: certificates only",
       }),
-      Object.entries(TAGS).map(([tag, words]) =>
-        checkbox(`${tag}: ${words}`, tag, user?.tags.includes(tag)),
+      Object.entries(TAGS).map(([tag, description]) =>
+        checkbox(`${tag}: ${description}`, tag, user?.tags.includes(tag)),
       ),
     ],
     async act(form) {
       const target = path`users/${form.name}`;
-      if (!user) await mustBeNew(target);
+      if (!user) await ensureNameUnused(target);
       const others = user?.tags.filter((tag) => !known.includes(tag)) ?? [];
       const tags = [...known.filter((tag) => form[tag]), ...others];
       if (form.password || !user)

@@ -3,13 +3,13 @@
 /** @import { Page, Vhost } from "../api.js" */
 import { path, put } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { counted, number, rate } from "../lib/format.js";
+import { number, pluralize, rate } from "../lib/format.js";
 import { has } from "../lib/session.js";
 import { View } from "../lib/view.js";
-import { ask, destroyButton } from "../parts/dialog.js";
+import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, input, nameField, select } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
-import { mustBeNew } from "../parts/unique.js";
+import { ensureNameUnused } from "../parts/unique.js";
 import { badge, button, heading } from "../parts/widgets.js";
 
 /** @extends {View<Page<Vhost>>} */
@@ -23,12 +23,12 @@ export class VhostsView extends View {
 
   /** @param {Page<Vhost>} page */
   render(page) {
-    const may = has("administrator");
+    const allowed = has("administrator");
     return [
       heading(
         "Virtual hosts",
-        counted(page.total_count, "virtual host"),
-        may && button("Add virtual host", edit, "primary"),
+        pluralize(page.total_count, "virtual host"),
+        allowed && button("Add virtual host", edit, "primary"),
       ),
       this.#listing.card(page, "virtual hosts", [
         { title: "Name", cell: (v) => [v.name, h("small", "", v.description)], sort: "name" },
@@ -36,7 +36,7 @@ export class VhostsView extends View {
         { title: "Unacked", count: (v) => v.messages_unacknowledged, wide: true },
         { title: "In/s", count: (v) => rate(v.message_stats, "publish"), wide: true },
         { title: "Out/s", count: (v) => rate(v.message_stats, "deliver_get"), wide: true },
-        may && {
+        allowed && {
           title: "",
           cell: (v) => [button("Edit", () => edit(v)), deleteButton(v)],
           end: true,
@@ -49,13 +49,13 @@ export class VhostsView extends View {
 /** @param {Vhost} vhost */
 function deleteButton({ name, messages, protected_from_deletion }) {
   if (protected_from_deletion) return badge("protected");
-  const loss = `All its queues, messages (${number(messages)}), exchanges, policies and permissions are lost for good.`;
-  return destroyButton("Delete", `virtual host “${name}”`, loss, () => path`vhosts/${name}`);
+  const consequence = `All its queues, messages (${number(messages)}), exchanges, policies and permissions are lost for good.`;
+  return destroyButton("Delete", `virtual host “${name}”`, consequence, () => path`vhosts/${name}`);
 }
 
 /** @param {Vhost} [vhost] */
 function edit(vhost) {
-  ask({
+  openDialog({
     title: vhost ? "Edit the virtual host" : "Add a virtual host",
     verb: "Save",
     body: [
@@ -70,7 +70,7 @@ function edit(vhost) {
       checkbox("Protected from deletion", "protect", vhost?.protected_from_deletion),
     ],
     async act({ name, protect, ...details }) {
-      if (!vhost) await mustBeNew(path`vhosts/${name}`);
+      if (!vhost) await ensureNameUnused(path`vhosts/${name}`);
       return put(path`vhosts/${name}`, { ...details, protected_from_deletion: !!protect });
     },
   });
