@@ -30,7 +30,7 @@ class Tab:
         page.goto(self.origin)
 
     def log_in(self, user: str = "guest", password: str = "guest") -> Tab:
-        self.fill(self.page.locator("form"), User=user, Password=password)
+        self.fill(self.page.locator("form"), Username=user, Password=password)
         self.page.keyboard.press("Enter")
         expect(self.main.locator("h1")).to_be_visible()
         return self

@@ -1,4 +1,4 @@
-// The answers of the HTTP API, as far as the page reads them.
+// Response types of the HTTP API, limited to the fields that the management UI reads.
 
 export type Fields = Record<string, unknown>;
 export type Named = { vhost: string; name: string };
@@ -9,7 +9,7 @@ export type Page<T> = {
   page_count: number;
   filtered_count: number;
   total_count: number;
-  /** The page's own: why the node has refused the search. */
+  /** Set by the UI, not the API: why the node rejected the search. */
   errorMessage?: string;
 };
 export type Session = {
@@ -44,7 +44,7 @@ export type History = {
   busiest: (Named & Metrics & { consumers: number })[];
   loads: Record<string, Load | undefined>;
 };
-/** A node that is not running has only the first three. */
+/** A cluster node. Only the first three fields are present if the node is not running. */
 export type Member = {
   name: string;
   running: boolean;
@@ -248,7 +248,7 @@ export type Step = {
   alternate_outcome: string | null;
 };
 export type Explanation = {
-  /** The page's own: why there is none. */
+  /** Set by the UI, not the API: why the trace request failed. */
   failure?: string;
   error: string | null;
   unroutable: string | null;

@@ -1,5 +1,5 @@
-// The sections of the page: their addresses, the tag that they take, their icons and their views.
-// A view's files are fetched when it is opened: fetching all took most of the first view's time.
+// The sections of the UI, each with its URL fragment, required user tag, icon and views. Views are
+// imported on first use, because importing all of them dominated the initial load time.
 
 /** @typedef {HTMLElement & {refresh(): unknown, draw(): void}} AnyView */
 /** @typedef {new (names: string[], query: URLSearchParams) => AnyView} ViewClass */
@@ -10,7 +10,7 @@
  * @property {() => Promise<ViewClass>} all
  * @property {() => Promise<ViewClass>} [one] The view of a single object.
  * @property {string} [tag]
- * @property {string} icon A path within 16 by 16.
+ * @property {string} icon SVG path data for a 16×16 view box.
  */
 
 const tag = "administrator";

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.alone("a browser takes a whole processor")
 #: Names of screenshots, the addresses of their views, and a text that each must show.
 VIEWS = {
     "overview": ([""], "shipping.express"), "queues": (["queues"], MARKUP),
-    "queue": (["queues", "/", "billing"], re.compile(r"Acknowledged[\d.]+ a second.*billing-worker")),
+    "queue": (["queues", "/", "billing"], re.compile(r"Acknowledged[\d.]+ per second.*billing-worker")),
     "exchanges": (["exchanges"], "amq.default"), "exchange": (["exchanges", "/", "notify"], MARKUP), "topology": (["topology"], "10 of 10 bindings"),
     "ring": (["ring"], "node3"), "connections": (["connections"], MARKUP), "channels": (["channels"], "(1)"), "policies": (["policies"], "catch-all"),
     "limits": (["limits"], "No limits"), "vhosts": (["vhosts"], "1 virtual host"), "users": (["users"], "administrator"),
@@ -63,12 +63,12 @@ def status(api, *path, method="GET", body=None):
 def test_a_login_holds_on_every_node_until_it_ends(cluster, api, new_tab):
     api.put("users", "zoë", body={"password": "sécret:1", "tags": "management"})
     tab = new_tab()
-    tab.fill(tab.page.locator("form"), User="zoë", Password="wrong")
-    tab.press("Log in")
+    tab.fill(tab.page.locator("form"), Username="zoë", Password="wrong")
+    tab.press("Login")
     expect(tab.page.get_by_role("alert")).to_contain_text("Login failed")
     tab.shoot("login")
     tab.log_in("zoë", "sécret:1").page.reload()
-    expect(tab.main).to_contain_text("You have permissions in no virtual host")
+    expect(tab.main).to_contain_text("You have no access to any virtual host")
     kept = tab.page.evaluate("({...localStorage, ...sessionStorage})")
     assert list(kept) == ["warren.token"] and not tab.page.context.cookies()
     elsewhere = cluster.api(3)
@@ -79,7 +79,7 @@ def test_a_login_holds_on_every_node_until_it_ends(cluster, api, new_tab):
     assert status(elsewhere, "whoami") == 401
     tab.log_in("zoë", "sécret:1")
     api.delete("users", "zoë")
-    expect(tab.page.locator("form")).to_contain_text("Your login has ended")
+    expect(tab.page.locator("form")).to_contain_text("Your session has ended")
 
 
 def test_the_browser_refuses_markup_from_text(new_tab):
@@ -145,11 +145,11 @@ def test_a_queue_and_an_exchange_from_declaration_to_deletion(api, vhost, tab):
     assert sorted(tab.dialog.get_by_label("Type").locator("option").all_inner_texts()) == [kind["name"] for kind in api.get("overview")["exchange_types"]]
     tab.submit(Name=MARKUP, Virtual_host=vhost)
     tab.main.get_by_role("link", name=MARKUP).click()
-    tab.press("Bind", tab.card("Routes to"))
-    tab.submit(To=MARKUP, Binding_key=MARKUP)
-    tab.press("Publish")
-    tab.press("Publish", tab.dialog)
-    expect(tab.dialog).to_contain_text("reached no queue")
+    tab.press("Bind", tab.card("Bindings from this exchange"))
+    tab.submit(To=MARKUP, Routing_key=MARKUP)
+    tab.press("Publish message")
+    tab.press("Publish message", tab.dialog)
+    expect(tab.dialog).to_contain_text("not routed to any queue")
     expect(tab.dialog.locator("button.primary")).to_be_focused()
     tab.submit(Routing_key=MARKUP, Payload="hello", Headers="id = 9007199254740993", Properties="message_id = 12")
     [message] = api.post("queues", vhost, MARKUP, "get", body={"count": 9, "ackmode": "ack_requeue_true", "encoding": "auto"})
@@ -188,13 +188,13 @@ def test_messages_are_looked_at_returned_and_moved(api, vhost, tab):
         expect(tab.rows(rule).locator("td").last).to_have_text(source)
     expect(tab.rows("message-ttl").locator("small")).to_have_text("1 h")
     expect(tab.card("Details")).to_contain_text("x-max-length: 500")
-    tab.press("Publish")
+    tab.press("Publish message")
     tab.submit(Payload=MARKUP, Headers=f"note = {MARKUP}\nid = 9007199254740993")
-    expect(tab.card("Details")).to_contain_text(re.compile(r"Oldest message\d.*go to amq.default with key dead"))
+    expect(tab.card("Details")).to_contain_text(re.compile(r"Oldest message\d.*sent to amq.default with routing key dead"))
     tab.press("Pause")
     holds(api, vhost, "work", paused=True, messages=1)
     expect(tab.notice("The queue is paused")).to_be_visible()
-    tab.press("Look")
+    tab.press("Browse")
     expect(tab.card("Messages").locator("pre")).to_have_text(MARKUP)
     expect(tab.card("Messages")).to_contain_text("9007199254740993")
     expect(tab.card("Messages")).to_contain_text(re.compile(r"\d m?s old"))
@@ -211,8 +211,8 @@ def test_messages_are_looked_at_returned_and_moved(api, vhost, tab):
     holds(api, vhost, "work", messages_ready=1)
     holds(api, vhost, "dead", messages=0)
     tab.go("queues", vhost, "work")
-    tab.press("Move")
-    tab.submit(To_queue="dead", How_many="1")
+    tab.press("Move messages")
+    tab.submit(Destination_queue="dead", Count="1")
     holds(api, vhost, "dead", messages=1)
 
 
@@ -232,13 +232,13 @@ def test_parked_messages_are_told_of_and_dealt_with(api, vhost, tab):
     expect(tab.main.locator("h1")).to_have_text("Queues")
     tab.rows().first.get_by_role("link", name="work").click()
     parked = tab.card("Parked messages")
-    tab.press("Look", parked)
+    tab.press("Browse", parked)
     expect(parked).to_contain_text("rejected")
     tab.press("Return to the queue")
     holds(api, vhost, "work", messages_parked=0, messages_ready=2)
     park_one()
-    tab.press("Move", parked)
-    tab.submit(To_queue="other")
+    tab.press("Move messages", parked)
+    tab.submit(Destination_queue="other")
     holds(api, vhost, "other", messages=1)
     park_one()
     tab.destroy("Discard", "1 parked message of queue “work”")
@@ -271,7 +271,7 @@ def test_a_list_has_no_dead_end(api, vhost, tab):
     expect(tab.rows()).to_have_count(20)
     tab.page.goto(tab.origin + "#/queues?name=^(bill")
     expect(tab.main).to_contain_text("no regular expression")
-    tab.fill(tab.main, Find_queues="^(bill|mail)")
+    tab.fill(tab.main, Filter_queues="^(bill|mail)")
     expect(tab.rows().get_by_role("link")).to_have_text(["billing", "mail"])
 
 
@@ -279,7 +279,7 @@ def test_what_others_add_and_delete_meanwhile_is_told_of(api, tab, vhost):
     api.put("queues", vhost, "mail", body={"durable": True})
     tab.go("queues")
     expect(tab.rows("mail").locator("td:nth-child(2)")).to_have_text(["/", vhost])
-    expect(tab.page.get_by_label("Scope")).to_contain_text(vhost)
+    expect(tab.page.get_by_label("Virtual host")).to_contain_text(vhost)
     tab.go("queues", vhost, "mail")
     tab.page.route("**/pause", lambda route: api.delete("queues", vhost, "mail") and route.continue_())
     tab.press("Pause")
@@ -306,7 +306,7 @@ def test_the_way_of_a_message_lights_up(tab):
     tab.fill(tab.main, Headers='speed = "standard"')
     expect(lit).to_have_text(["audit", "billing", "shipping.standard"])
     tab.fill(tab.main, Headers='speed = "5"')
-    expect(tab.main).to_contain_text("It cannot be traced")
+    expect(tab.main).to_contain_text("Failed to trace the message")
     tab.fill(tab.main, Routing_key="typo", Headers="")
     expect(lit).to_have_text(["lost-and-found"])
 
@@ -319,7 +319,7 @@ def test_the_way_of_a_message_lights_up(tab):
 def test_a_thousand_bindings_and_a_cycle_stay_readable(api, vhost, tab):
     bindings = [("devices", f"device-{n}", f"id.{n}", {}) for n in range(1000)] + [("devices", "echo", "echo", {}), ("echo", "devices", "", {})]
     api.post("definitions", vhost, body=shop.definitions({"devices": "direct", "echo": "fanout"}, bindings))
-    tab.fill(tab.page.locator("aside"), Scope=vhost)
+    tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
     tab.go("topology")
     expect(tab.main).to_contain_text("7 of 1,002 bindings shown")
     tab.fill(tab.main, Exchange="devices", Routing_key="id.777")
@@ -330,20 +330,20 @@ def test_a_thousand_bindings_and_a_cycle_stay_readable(api, vhost, tab):
     expect(tab.main.locator(".box.fold")).to_be_focused()
     tab.page.keyboard.press("Enter")
     expect(tab.main).to_contain_text("7 of 1,002 bindings shown")
-    tab.fill(tab.main, Exchange="", Find_names_and_keys="ID.555")
+    tab.fill(tab.main, Exchange="", Filter_by_name_or_key="ID.555")
     expect(tab.main.locator(".box.queue title")).to_have_text(["device-555"])
     api.post("bindings", vhost, "e", "amq.headers", "q", "device-1", body={"arguments": {"x-match": "all", "speed": "express"}})
-    tab.fill(tab.main, Find_names_and_keys="speed")
+    tab.fill(tab.main, Filter_by_name_or_key="speed")
     expect(tab.main.locator(".edge text")).to_have_text(['speed="express"'])
 
 
 def test_of_many_exchanges_the_quieter_are_left_out_and_counted(api, vhost, tab):
     names = [f"x{n:02}" for n in range(43)]
     api.post("definitions", vhost, body=shop.definitions(dict.fromkeys(names, "fanout"), [(name, "q", "", {}) for name in names]))
-    tab.fill(tab.page.locator("aside"), Scope=vhost)
+    tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
     tab.go("topology")
     drawn, told = tab.main.locator(".box.exchange title"), tab.main.get_by_text("bindings shown")
-    expect(told).to_have_text("40 of 43 bindings shown; 3 quieter exchanges left out")
+    expect(told).to_have_text("40 of 43 bindings shown; 3 less active exchanges hidden")
     expect(drawn).to_have_count(40)
     quiet, busy, _ = set(names) - set(drawn.all_text_contents())
 
@@ -353,12 +353,12 @@ def test_of_many_exchanges_the_quieter_are_left_out_and_counted(api, vhost, tab)
         return busy in drawn.all_text_contents()
 
     eventually(is_drawn_with_traffic, 30)
-    tab.fill(tab.main, Find_names_and_keys=quiet)
+    tab.fill(tab.main, Filter_by_name_or_key=quiet)
     expect(drawn).to_have_text([quiet])
     expect(told).to_have_text("1 of 43 bindings shown")
 
 
-@pytest.mark.parametrize("noun, route, outlook", [("policy", "policies", "billing: “bounded” wins"), ("operator policy", "operator-policies", "billing")])
+@pytest.mark.parametrize("noun, route, outlook", [("policy", "policies", "billing: “bounded” takes precedence"), ("operator policy", "operator-policies", "billing")])
 def test_a_policy_shows_its_matches_before_it_is_saved(api, tab, noun, route, outlook):
     tab.go("policies")
     tab.press(f"Add {noun}")
@@ -385,7 +385,7 @@ def test_a_tenant_is_set_up_and_taken_away(cluster, api, tab):
     assert api.get("vhosts", MARKUP)["description"] == "A tenant"
     tab.go("users")
     tab.press("Add user")
-    for name, refusal in (("guest", "That name is taken"), ("..", "cannot address")):
+    for name, refusal in (("guest", "That name is already in use"), ("..", "cannot be used in a URL")):
         tab.fill(tab.dialog, Name=name)
         tab.press("Save")
         expect(tab.dialog).to_contain_text(refusal)
@@ -397,8 +397,8 @@ def test_a_tenant_is_set_up_and_taken_away(cluster, api, tab):
     assert cluster.api(1, MARKUP, "p").get("whoami")["tags"] == ["monitoring"], "its password stays"
     both = {"User": MARKUP, "Virtual_host": MARKUP}
     for view, card, fields, route, saved in (
-        ("permissions", "Queues and exchanges", {**both, "Read": "^r"}, ["users", MARKUP, "permissions"], {"read": "^r"}),
-        ("permissions", "Routing keys of topic exchanges", {**both, "Exchange": "amq.topic", "Write": "^w"}, ["topic-permissions"], {"write": "^w"}),
+        ("permissions", "Current permissions", {**both, "Read regexp": "^r"}, ["users", MARKUP, "permissions"], {"read": "^r"}),
+        ("permissions", "Current topic permissions", {**both, "Exchange": "amq.topic", "Write regexp": "^w"}, ["topic-permissions"], {"write": "^w"}),
         ("limits", "Virtual hosts", {"Virtual_host": MARKUP, "Limit": "max-queues", "Value": "3"}, ["vhost-limits"], {"value": {"max-queues": 3}}),
         ("limits", "Users", {"User": MARKUP, "Value": "4"}, ["user-limits"], {"value": {"max-connections": 4}}),
     ):
@@ -419,7 +419,7 @@ def test_a_connection_is_looked_at_and_closed(cluster, tab):
     connection.channel().basic_consume("refunds", print, consumer_tag=MARKUP)
     tab.go("connections")
     tab.rows("stray").get_by_role("link").click()
-    expect(tab.card("Client")).to_contain_text(MARKUP)
+    expect(tab.card("Client properties")).to_contain_text(MARKUP)
     tab.shoot("connection")
     tab.card("Channels").get_by_role("link").click()
     expect(tab.card("Consumers")).to_contain_text(MARKUP)
@@ -432,15 +432,15 @@ def test_a_connection_is_looked_at_and_closed(cluster, tab):
 
 def test_definitions_go_out_and_come_in_after_a_dry_run(api, vhost, tab):
     tab.go("definitions")
-    tab.fill(tab.page.locator("aside"), Scope="/")
+    tab.fill(tab.page.locator("aside"), Virtual_host="/")
     with tab.page.expect_download() as download:
-        tab.press("Download")
+        tab.press("Download broker definitions")
     exported = download.value.path().read_bytes()
     assert len(json.loads(exported)["bindings"]) == len(shop.BINDINGS)
-    tab.fill(tab.page.locator("aside"), Scope=vhost)
-    expect(tab.main).to_contain_text(f"Of virtual host “{vhost}”")
+    tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
+    expect(tab.main).to_contain_text(f"Definitions of virtual host “{vhost}”")
     for content, said in ((b"{", "cannot be imported"), (exported, "Dry run of")):
-        tab.main.get_by_label("File").set_input_files({"name": "shop.json", "mimeType": "application/json", "buffer": content})
+        tab.main.get_by_label("Definitions file").set_input_files({"name": "shop.json", "mimeType": "application/json", "buffer": content})
         expect(tab.main).to_contain_text(said)
     expect(tab.rows("bindings").locator("td")).to_have_text(["bindings", "10", "10", "0"])
     tab.shoot("definitions-dry-run")
@@ -457,7 +457,7 @@ def test_the_log_is_live_unless_it_is_paused(cluster, api, tab):
 
     log = tab.main.locator(".log")
     tab.go("log")
-    tab.fill(tab.main, Find_lines="<b>nobody")
+    tab.fill(tab.main, Filter_lines="<b>nobody")
     expect(tab.main).to_contain_text("No lines")
     tab.press("Pause")
     expect(tab.main.get_by_role("button")).to_have_text("Follow")
@@ -466,7 +466,7 @@ def test_the_log_is_live_unless_it_is_paused(cluster, api, tab):
     held = refuse("<b>nobody")
     eventually(lambda: any(held in line["text"] for line in api.get("log")["lines"]), 30, "the node has the line")
     # Another search loads the view anew, so the lines that come up are of a time when the node had that one.
-    tab.fill(tab.main, Find_lines="")
+    tab.fill(tab.main, Filter_lines="")
     expect(log).to_be_visible()
     assert held not in log.text_content()
     tab.press("Follow")
@@ -488,11 +488,11 @@ def test_the_overview_has_the_load_memory_disk_and_links_of_each_node(cluster, a
     def is_true(node):
         tab.refresh()
         shown = facts(tab.card(node.name))
-        assert re.fullmatch(r"[\d.]+% of \d+ cores?", shown.get("Load", "")), shown
+        assert re.fullmatch(r"[\d.]+% of \d+ cores?", shown.get("CPU", "")), shown
         assert re.findall(r"(node\d) · [\d.,]+ ms", shown["Links"]) == [other.name for other in cluster.nodes if other is not node]
         [resident_kib] = re.findall(r"VmRSS:\s*(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())
         assert size(shown["Memory"]) == pytest.approx(1024 * int(resident_kib), rel=0.1)
-        assert size(shown["Disk"]) == pytest.approx(shutil.disk_usage(node.folder).free, rel=0.1)
+        assert size(shown["Disk space"]) == pytest.approx(shutil.disk_usage(node.folder).free, rel=0.1)
         return True
 
     for node in cluster.nodes:
@@ -508,7 +508,7 @@ def test_the_overview_has_the_load_memory_disk_and_links_of_each_node(cluster, a
     tab.refresh()
     card = tab.card("node2")
     expect(card.locator(".gauge")).to_have_text(["25% of 8 cores", "900 MiB of 1 GiB"])
-    assert facts(card)["Disk"] == "2.5 TiB free"
+    assert facts(card)["Disk space"] == "2.5 TiB free"
     expect(card.locator("dt:text-is('Links') + dd .badge")).to_have_text(["node1 · 0.5 ms", "node3 · 120 ms"])
     assert card.locator("progress").evaluate_all("all => all.map(bar => [bar.position, bar.className])") == [[2 / 8, ""], [900 / 1024, "warn"]]
 
@@ -522,7 +522,7 @@ def test_history_is_there_at_the_first_look_and_true(cluster, new_tab):
 
     def is_shown():
         tab.refresh()
-        figures = tab.card("Messages a second").locator(".figures")
+        figures = tab.card("Message rates (per second)").locator(".figures")
         shown = {kind: figures.locator(f".{kind} strong").inner_text() for kind in RATES}
         assert "–" not in shown.values()
         assert {kind: float(rate) for kind, rate in shown.items()} == pytest.approx(RATES, rel=0.1)
@@ -532,14 +532,14 @@ def test_history_is_there_at_the_first_look_and_true(cluster, new_tab):
     tab = new_tab(3).log_in()
     eventually(is_shown, 30, "the page has the rates of now")
     expect(tab.card("node2")).to_contain_text(f"amqp {cluster.amqp(2)[1]}")
-    chart = tab.card("Messages a second").get_by_role("group")
+    chart = tab.card("Message rates (per second)").get_by_role("group")
     assert sum(line.get_attribute("d").count(" ") for line in chart.locator(".publish .line").all()) >= 4
-    eventually(lambda: chart.press("ArrowLeft") or re.search(r"In \d", chart.inner_text()), 30, "the arrow keys read a sample")
+    eventually(lambda: chart.press("ArrowLeft") or re.search(r"Publish \d", chart.inner_text()), 30, "the arrow keys read a sample")
     chart.blur()
     expect(chart).to_contain_text("10 min ago")
     box = chart.locator(".publish .line").last.bounding_box()
     tab.page.mouse.move(box["x"] + box["width"] / 2, box["y"] + box["height"] / 2)
-    expect(chart).to_contain_text(re.compile(r"In \d"))
+    expect(chart).to_contain_text(re.compile(r"Publish \d"))
 
 
 @pytest.mark.parametrize("suffix, options", [("", {}), ("-phone-dark", {"viewport": {"width": 390, "height": 800}, "color_scheme": "dark"})])

@@ -29,7 +29,7 @@ def test_flags_are_declared_and_bindings_made_from_either_end(api, vhost, tab):
     tab.press("x-max-length", tab.dialog)
     tab.page.keyboard.type("5\nx-größe = 1")
     tab.submit(Name="q", Virtual_host=vhost)
-    expect(tab.page.get_by_role("status")).to_have_text("Saved, but without effect: x-größe")
+    expect(tab.page.get_by_role("status")).to_have_text("Saved, but these settings have no effect: x-größe")
     queue = api.get("queues", vhost, "q")
     assert (queue["durable"], queue["auto_delete"], queue["arguments"]["x-max-length"]) == (False, True, 5)
     tab.go("exchanges")
@@ -42,29 +42,29 @@ def test_flags_are_declared_and_bindings_made_from_either_end(api, vhost, tab):
     tab.press("Bind")
     tab.submit(From_exchange="inner")
     tab.card("Bindings").get_by_role("link", name="inner").click()
-    tab.press("Bind", tab.card("Receives from"))
+    tab.press("Bind", tab.card("Bindings to this exchange"))
     tab.submit(From_exchange="amq.headers", Arguments="speed = 1")
-    tab.press("Bind", tab.card("Routes to"))
-    tab.submit(To="amq.fanout", Kind="exchange")
+    tab.press("Bind", tab.card("Bindings from this exchange"))
+    tab.submit(To="amq.fanout", Destination_type="exchange")
     bound = [(b["source"], b["destination_type"], b["destination"], b["arguments"]) for b in api.get("bindings", vhost) if b["source"]]
     assert sorted(bound) == [("amq.headers", "exchange", "inner", {"speed": 1}), ("inner", "exchange", "amq.fanout", {}), ("inner", "queue", "q", {})]
-    expect(tab.main.get_by_role("button", name="Publish")).to_have_count(0)
+    expect(tab.main.get_by_role("button", name="Publish message")).to_have_count(0)
 
     tab.main.get_by_role("link", name="Trace a message").click()
-    expect(tab.notice("It would be refused")).to_contain_text("internal")
+    expect(tab.notice("The message would be refused")).to_contain_text("internal")
     tab.fill(tab.main, Exchange="amq.headers")
-    expect(tab.notice("It would reach no queue")).to_contain_text("no binding of exchange 'amq.headers' matches")
+    expect(tab.notice("The message would be unroutable")).to_contain_text("no binding of exchange 'amq.headers' matches")
     tab.fill(tab.main, Headers="speed = 1")
-    expect(tab.notice("It would reach 1 queue").locator("p")).to_have_text("q")
+    expect(tab.notice("The message would reach 1 queue").locator("p")).to_have_text("q")
     tab.fill(tab.main, Virtual_host="/")
-    expect(tab.notice("It would reach no queue")).to_contain_text("nothing is bound")
+    expect(tab.notice("The message would be unroutable")).to_contain_text("nothing is bound")
 
 
 def test_binary_long_and_many_messages_and_dead_letters_by_their_reason(api, vhost, tab):
     api.put("queues", vhost, "dead", body={"durable": True})
     tab.go("queues", vhost, "dead")
     binary = base64.b64encode(b"\xff\x00").decode()
-    tab.press("Publish")
+    tab.press("Publish message")
     tick(tab, Persistent=False, Decode_from_base64=True)
     tab.submit(Payload=binary)
     for queue in ("full", "gone"):
@@ -76,24 +76,24 @@ def test_binary_long_and_many_messages_and_dead_letters_by_their_reason(api, vho
     api.delete("queues", vhost, "gone")
 
     messages = tab.card("Messages").locator("article")
-    tab.press("Look")
+    tab.press("Browse")
     expect(messages).to_have_count(10)
-    tab.press("Look at 100")
+    tab.press("Browse 100")
     expect(messages).to_have_count(11)
     expect(messages.first.locator(".badge, pre")).to_contain_text(["2 B", "base64", binary])
     expect(messages.first).to_contain_text("delivery_mode1")
-    assert len(messages.filter(has_text="cut to 20,000 characters").locator("pre").inner_text()) == 20_000
+    assert len(messages.filter(has_text="truncated to 20,000 characters").locator("pre").inner_text()) == 20_000
 
     tab.press("Return dead letters")
     expect(tab.dialog.locator("td")).to_have_text(["full", "1"])
-    expect(tab.dialog).to_contain_text("queues that are gone stay here: gone")
+    expect(tab.dialog).to_contain_text("deleted queues will not be returned: gone")
     tab.fill(tab.dialog, Reason="expired")
-    expect(tab.dialog).to_contain_text("No message would go back")
+    expect(tab.dialog).to_contain_text("No messages would be returned")
     tab.press("Cancel")
     expect(tab.dialog).to_have_count(0)
     tab.go("queues", vhost, "full")
     tab.card("Details").get_by_role("link", name="trace").click()
-    expect(tab.notice("It would reach 1 queue").locator("p")).to_have_text("dead")
+    expect(tab.notice("The message would reach 1 queue").locator("p")).to_have_text("dead")
 
 
 @pytest.fixture
@@ -112,7 +112,7 @@ def test_edits_keep_what_they_do_not_change_and_a_dry_run_tells_what_would(clust
     tab.main.get_by_role("link", name=user).click()
     expect(tab.main.locator("h1")).to_have_text(f"Permissions of {user}")
     tab.press("Edit")
-    tab.submit(Write="")
+    tab.submit(Write_regexp="")
     assert {"configure": "^c", "write": "", "read": "^r"}.items() <= api.get("permissions", vhost, user).items()
 
     tab.go("vhosts")
@@ -128,7 +128,7 @@ def test_edits_keep_what_they_do_not_change_and_a_dry_run_tells_what_would(clust
         "users": [{**api.get("users", user), "tags": ["administrator"]}],
         "queues": [{"vhost": vhost, "name": "q", "durable": True, "arguments": {"x-typo": 1}}],
     }
-    tab.main.get_by_label("File").set_input_files({"name": "more.json", "mimeType": "application/json", "buffer": json.dumps(file).encode()})
+    tab.main.get_by_label("Definitions file").set_input_files({"name": "more.json", "mimeType": "application/json", "buffer": json.dumps(file).encode()})
     expect(tab.rows(user).locator("td")).to_have_text([user, "tags"])
     expect(tab.rows("x-typo")).to_contain_text("queue 'q'")
     tab.shoot("definitions-warnings")

@@ -25,21 +25,21 @@ def publish(api, vhost, queue, payload="", **properties):
 def test_a_link_means_the_same_in_another_scope(api, vhost, tab):
     def pass_on():
         link = tab.page.evaluate("location.href")
-        tab.fill(tab.page.locator("aside"), Scope="/")
+        tab.fill(tab.page.locator("aside"), Virtual_host="/")
         expect(tab.main.locator("h1")).to_be_visible()
         tab.page.goto(link)
 
     api.post("definitions", vhost, body=shop.definitions({}, [("amq.direct", "only-here", "k", {})]))
-    tab.fill(tab.page.locator("aside"), Scope=vhost)
+    tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
     tab.go("queues")
-    tab.fill(tab.main, Find_queues="only")
+    tab.fill(tab.main, Filter_queues="only")
     pass_on()
-    expect(tab.page.get_by_label("Scope")).to_have_value(vhost)
+    expect(tab.page.get_by_label("Virtual host")).to_have_value(vhost)
     expect(tab.rows().get_by_role("link")).to_have_text(["only-here"])
     tab.go("topology")
     tab.fill(tab.main, Exchange="amq.direct", Routing_key="k")
     pass_on()
-    expect(tab.notice("It would reach 1 queue")).to_contain_text("only-here")
+    expect(tab.notice("The message would reach 1 queue")).to_contain_text("only-here")
     expect(tab.main.get_by_label("Virtual host")).to_have_value(vhost)
 
 
@@ -51,12 +51,12 @@ def test_a_look_follows_what_is_done_to_the_messages(api, vhost, tab):
     publish(api, vhost, "work", "returned", expiration="0")
     eventually(lambda: api.get("queues", vhost, "dead")["messages"] == 3, 30)
     tab.go("queues", vhost, "dead")
-    tab.press("Look")
+    tab.press("Browse")
     messages, payloads = tab.card("Messages").locator("article"), tab.card("Messages").locator("pre")
     expect(messages).to_contain_text([re.compile(r"timestamp11/1[45]/2023, .* \(1700000000\)"), "timestamp1700000000000", re.compile(r"time: \d+/\d+/20\d\d, ")])
     tab.shoot("queue-dead-letters")
-    tab.press("Move")
-    tab.submit(To_queue="work", How_many="1")
+    tab.press("Move messages")
+    tab.submit(Destination_queue="work", Count="1")
     expect(payloads).to_have_text(["purged", "returned"])
     tab.press("Return dead letters")
     tab.submit()
@@ -72,22 +72,22 @@ def test_exchanges_that_are_named_but_not_there_are_told_of(api, vhost, tab):
         publish(api, vhost, "work", payload)
     eventually(lambda: api.get("queues", vhost, "work")["messages_parked"] == 2, 30)
     tab.go("exchanges", vhost, "front")
-    expect(tab.notice(f"Its alternate exchange “{MARKUP}” does not exist")).to_be_visible()
+    expect(tab.notice(f"Alternate exchange “{MARKUP}” does not exist")).to_be_visible()
     tab.main.get_by_role("link", name="Trace a message").click()
     expect(tab.main.locator(".box", has_text="does not exist").locator("title")).to_have_text(MARKUP)
     tab.go("queues", vhost, "work")
-    expect(tab.card("Details").locator(".lacking")).to_have_text(f"reach no queue: their exchange “{MARKUP}” does not exist")
+    expect(tab.card("Details").locator(".lacking")).to_have_text(f"unroutable: exchange “{MARKUP}” does not exist")
     tab.shoot("queue-without-dead-letter-exchange")
 
     parked = tab.card("Parked messages")
-    tab.press("Look", parked)
+    tab.press("Browse", parked)
     expect(parked.locator("pre")).to_have_text(["one", "two"])
     tab.destroy("Discard", "2 parked messages")
     expect(parked).to_have_count(0)
     publish(api, vhost, "work", "three")
     eventually(lambda: api.get("queues", vhost, "work")["messages_parked"] == 1, 30)
     tab.refresh()
-    expect(parked).to_contain_text("Looking leaves the messages as they are")
+    expect(parked).to_contain_text("Browsing does not consume or modify messages")
 
     api.put("exchanges", vhost, MARKUP, body={"type": "fanout"})
     tab.refresh()
@@ -97,10 +97,10 @@ def test_exchanges_that_are_named_but_not_there_are_told_of(api, vhost, tab):
 def test_publish_drops_no_property(api, vhost, tab):
     api.put("queues", vhost, "q", body={"durable": False})
     tab.go("queues", vhost, "q")
-    tab.press("Publish")
-    for lines, refusal in (("content-type = text/plain", "no property “content-type”.*content_type"), ("type = a\ntype = b", "“type” is given twice")):
+    tab.press("Publish message")
+    for lines, refusal in (("content-type = text/plain", "Unknown property “content-type”.*content_type"), ("type = a\ntype = b", "“type” is specified twice")):
         tab.fill(tab.dialog, Properties=lines)
-        tab.press("Publish", tab.dialog)
+        tab.press("Publish message", tab.dialog)
         expect(tab.dialog.get_by_role("alert")).to_contain_text(re.compile(refusal))
     texts = ["app_id", "cluster_id", "content_encoding", "content_type", "correlation_id", "message_id", "reply_to", "type"]
     every = {**dict.fromkeys(texts, "x"), "delivery_mode": 1, "expiration": "600000", "priority": 3, "timestamp": 5, "user_id": "guest"}
@@ -118,14 +118,14 @@ def test_a_node_is_to_be_forgotten_only_where_that_can_work(api, tab):
         tab.pretend("ring", {"members": members, "moves": [], "placements": [{"shard": 0, "leader": "node1", "replicas": [f"node{n}" for n in replicas]}]})
         tab.refresh()
 
-    real, lost = api.get("nodes", "node1"), tab.notice("This node reaches no majority of the cluster")
+    real, lost = api.get("nodes", "node1"), tab.notice("This node cannot reach a majority of the cluster")
     # Four of seven nodes run, but only two of the five that vote.
     pretend(running={1, 2, 6, 7}, voters={1, 2, 3, 4, 5}, replicas={1, 2, 3})
-    expect(lost).to_contain_text(re.compile("with their data folders.*restore all nodes from one backup", re.S))
+    expect(lost).to_contain_text(re.compile("with their data directories.*restore all nodes from one backup", re.S))
     expect(tab.main).not_to_contain_text("cluster forget")
     pretend(running={1, 2, 6, 7}, voters={1, 2, 3, 6, 7}, replicas={1, 3, 4})
     expect(tab.notice("node5 is down")).to_contain_text("warrenctl cluster forget node5")
-    expect(tab.notice("node3 is down")).to_contain_text("with its data folder")
+    expect(tab.notice("node3 is down")).to_contain_text("with its data directory")
     expect(lost).to_have_count(0)
 
 
@@ -134,7 +134,7 @@ def test_a_view_that_the_cluster_cannot_answer_has_a_heading_and_a_way_on(tab):
     for address, title in ((["queues"], "Queues"), (["queues", "/", MARKUP], MARKUP)):
         tab.go(*address)
         expect(tab.main.locator("h1")).to_have_text(title)
-        expect(tab.notice("The cluster cannot answer this now")).to_contain_text("The node says: no majority")
+        expect(tab.notice("The cluster is temporarily unavailable")).to_contain_text("Reason: no majority")
     tab.main.get_by_role("link", name="overview").click()
     expect(tab.main.locator("h1")).to_have_text("Overview")
 
@@ -144,7 +144,7 @@ def test_a_binding_is_labelled_with_what_its_exchange_looks_at(api, vhost, tab):
     bindings += [("by-headers", queue, "ignored", {"x-match": "all", "to": queue}) for queue in ("a", "b")]
     api.post("definitions", vhost, body=shop.definitions({"fan": "fanout", "by-headers": "headers", "by-key": "direct"}, bindings))
     tab.page.goto(f"{tab.origin}#/topology?vhost={vhost}&exchange=fan&key=k&headers={quote('to = a')}")
-    expect(tab.notice("It would reach 2 queues")).to_be_visible()
+    expect(tab.notice("The message would reach 2 queues")).to_be_visible()
     assert sorted(tab.main.locator(".edge text").all_text_contents()) == ["k", 'to="a"', 'to="b"']
     expect(tab.rows("by-keyq").locator("code")).to_have_text("k")
     tab.fill(tab.main, Exchange="")
@@ -154,21 +154,21 @@ def test_a_binding_is_labelled_with_what_its_exchange_looks_at(api, vhost, tab):
 
 def test_a_phone_hides_and_breaks_nothing_without_need(cluster, api, vhost, tab):
     api.post("definitions", vhost, body=shop.definitions({}, [("amq.direct", "q", "k", {})]))
-    tab.fill(tab.page.locator("aside"), Scope=vhost)
+    tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
     tab.go("topology")
     hint = tab.main.get_by_text("Scroll sideways")
     expect(hint).to_have_count(0)
     tab.page.set_viewport_size(PHONE)
     tab.fill(tab.main, Exchange="amq.direct", Routing_key="k")
-    expect(tab.notice("It would reach 1 queue")).to_be_visible()
+    expect(tab.notice("The message would reach 1 queue")).to_be_visible()
     expect(hint).to_be_visible()
     tab.shoot("topology-traced-phone")
 
     with pika.BlockingConnection(pika.ConnectionParameters(*cluster.amqp(1), virtual_host=vhost, client_properties={"connection_name": "till"})):
         tab.go("connections")
         lines = "cell => { const text = new Range(); text.selectNodeContents(cell); return text.getClientRects().length; }"
-        assert tab.main.locator("td[data-title=User]").evaluate(lines) == 1
-        expect(tab.main.get_by_role("searchbox")).to_have_attribute("placeholder", "Find by address or connection name")
+        assert tab.main.locator("td[data-title='User name']").evaluate(lines) == 1
+        expect(tab.main.get_by_role("searchbox")).to_have_attribute("placeholder", "Filter by address or connection name")
         tab.shoot("connections-of-a-scope-phone")
 
     beside = """all => all.map(box => {
@@ -176,7 +176,7 @@ def test_a_phone_hides_and_breaks_nothing_without_need(cluster, api, vhost, tab)
         words.selectNode(box.nextSibling);
         return words.getBoundingClientRect().left > box.getBoundingClientRect().right;
     })"""
-    for address, button in ((["queues", vhost, "q"], "Publish"), (["users"], "Add user")):
+    for address, button in ((["queues", vhost, "q"], "Publish message"), (["users"], "Add user")):
         tab.go(*address)
         tab.press(button)
         assert set(tab.dialog.get_by_role("checkbox").evaluate_all(beside)) == {True}, button
@@ -193,8 +193,8 @@ def untagged(api):
 def test_who_lacks_a_tag_or_a_permission_is_told_how_to_get_it(api, vhost, untagged, tab):
     api.put("queues", vhost, "q", body={"durable": False})
     tab.press("Log out")
-    tab.fill(tab.page.locator("form"), User=untagged, Password="p")
-    tab.press("Log in")
+    tab.fill(tab.page.locator("form"), Username=untagged, Password="p")
+    tab.press("Login")
     expect(tab.page.get_by_role("alert")).to_contain_text(re.compile(f"“{re.escape(untagged)}” has no tag.*warrenctl user set-tags"))
     tab.shoot("login-without-tag")
     api.put("users", untagged, body={"password": "p", "tags": "administrator"})
@@ -202,10 +202,10 @@ def test_who_lacks_a_tag_or_a_permission_is_told_how_to_get_it(api, vhost, untag
     tab.go("exchanges", vhost, "amq.direct")
     expect(tab.notice(f"Your permissions in {vhost} do not cover this exchange")).to_be_visible()
     tab.go("queues", vhost, "q")
-    expect(tab.card("Messages")).to_contain_text("the permission to read this queue")
+    expect(tab.card("Messages")).to_contain_text("read permission on this queue")
     tab.shoot("queue-without-permissions")
     tab.notice(f"Your permissions in {vhost} do not cover this queue").get_by_role("link").click()
-    tab.press("Set", tab.card("Queues and exchanges"))
+    tab.press("Set", tab.card("Current permissions"))
     tab.submit(Virtual_host=vhost)
     tab.go("queues", vhost, "q")
     expect(tab.main.get_by_role("button", name="Purge")).to_be_visible()

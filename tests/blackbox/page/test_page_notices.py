@@ -40,23 +40,23 @@ def fill_disk(api):
 
 def test_all_is_well_until_a_disk_is_full(vhost, tab, tenant, fill_disk):
     # Queues that other tests have left are not this one's trouble.
-    tab.fill(tab.page.locator("aside"), Scope=vhost)
-    expect(tab.main.locator(".heading")).to_contain_text(f"Messages of {vhost}")
-    for each, well in ((tab, "Every node runs"), (tenant, "This node serves clients")):
+    tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
+    expect(tab.main.locator(".heading")).to_contain_text(f"Messages in {vhost}")
+    for each, well in ((tab, "All nodes are running"), (tenant, "This node is serving clients")):
         # The tests' certificates last for two days.
         expect(each.notice("A certificate of this node expires within two weeks")).to_contain_text("Renew it")
-        expect(each.notice("All is well")).to_have_count(0)
+        expect(each.notice("No problems detected")).to_have_count(0)
         each.pretend(CERTIFICATES, {"status": "ok"})
         each.refresh()
-        expect(each.main.locator(".notice")).to_have_text([re.compile(f"All is well{well}")])
+        expect(each.main.locator(".notice")).to_have_text([re.compile(f"No problems detected{well}")])
     tab.shoot("overview-well")
 
     fill_disk()
     tab.refresh()
     tenant.refresh()
-    expect(tab.main.locator(".notice")).to_have_text([re.compile("node2 is low on disk: publishers are blocked.*more than 900 TiB are free")])
+    expect(tab.main.locator(".notice")).to_have_text([re.compile("node2 is low on disk space: publishers are blocked.*more than 900 TiB is available")])
     expect(tab.card("node2").locator(".state")).to_have_text("alarm")
-    expect(tenant.main.locator(".notice")).to_have_text([re.compile("Publishers are blocked.*tell an operator")])
+    expect(tenant.main.locator(".notice")).to_have_text([re.compile("Publishers are blocked.*notify an operator")])
     tenant.shoot("overview-tenant")
 
 
@@ -64,7 +64,7 @@ def test_a_tenant_is_told_that_numbers_lack_a_node(cluster, tenant):
     # A node is silent only from its death until the others have noticed it.
     tenant.pretend("overview", {**cluster.api(1, "tenant", "p").get("overview"), "silent_nodes": ["node3"]})
     tenant.refresh()
-    expect(tenant.notice("A node does not answer")).to_contain_text("The numbers lack its queues")
+    expect(tenant.notice("A node is not responding")).to_contain_text("The totals exclude its queues")
 
 
 def test_each_trouble_of_a_node_is_named_and_the_worst_comes_first(api, tab):
@@ -78,9 +78,9 @@ def test_each_trouble_of_a_node_is_named_and_the_worst_comes_first(api, tab):
     tab.refresh()
     told = {
         "node3 is low on memory: publishers are blocked": "raise the node's memory limit",
-        "node1 has no link to node3": "Check that UDP passes",
-        "node2 is catching up or cut off": "read its log",
-        "node2 is running out of file descriptors": "Raise its limit of open files",
+        "node1 has no link to node3": "Check that UDP traffic is allowed",
+        "node2 is catching up or partitioned": "check its log",
+        "node2 is running out of file descriptors": "Raise its open file limit",
     }
     titles = tab.main.locator(".notice strong")
     expect(titles.filter(has_text=re.compile(r"^node\d"))).to_have_text(list(told))
@@ -100,9 +100,9 @@ def test_messages_that_nobody_gets_lead_to_their_cause(cluster, api, vhost, tab)
         channel = connection.channel()
         for _ in range(1000):
             channel.basic_publish("", MARKUP, b"")
-        tab.fill(tab.page.locator("aside"), Scope=vhost)
-        dropped = tab.notice(re.compile(r"Messages that reach no queue are dropped: [\d.]+ a second"))
-        waiting = tab.notice("1,000 messages wait without a consumer")
+        tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
+        dropped = tab.notice(re.compile(r"Unroutable messages are being dropped: [\d.]+ per second"))
+        waiting = tab.notice("1,000 messages are ready in a queue with no consumers")
 
         def drop_until(check, what):
             """A rate lasts only as long as its messages come."""

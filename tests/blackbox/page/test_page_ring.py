@@ -27,32 +27,32 @@ def dots(tab):
 
 def test_a_loss_is_foretold_shard_by_shard_with_its_cost(cluster, api, vhost, tab):
     tab.go("ring")
-    expect(tab.card("Moving")).to_contain_text("Nothing")
+    expect(tab.card("Moves in progress")).to_contain_text("No moves")
     with pika.BlockingConnection(pika.ConnectionParameters(*cluster.amqp(3), virtual_host=vhost)) as connection:
         connection.channel().queue_declare("", exclusive=True)
         now, loss = api.get("ring")["owners"], api.get("ring", "what-if", "node3")
-        tab.press("If it is lost", tab.rows("node3", tab.card("Nodes")))
-        verdict = tab.notice("Every durable queue would be served")
-        expect(verdict).to_contain_text(re.compile(f"1 connection would break, and {loss['queues_lost']} queues? in its memory would be lost"))
+        tab.press("Simulate loss", tab.rows("node3", tab.card("Nodes")))
+        verdict = tab.notice("All durable queues would be available")
+        expect(verdict).to_contain_text(re.compile(f"1 connection would be closed, and {loss['queues_lost']} queues? in its memory would be lost"))
         expect(verdict).to_contain_class("warn")
     heirs = {shard: loss["leaders"][shard] for shard, leader in enumerate(now) if leader == "node3"}
     assert heirs and dots(tab) == dict.fromkeys(heirs, "node3")
     expect(tab.main.locator(".ring")).to_have_accessible_name(f"{len(heirs)} of 12 would change")
-    expect(tab.card("Would move").locator("td")).to_have_text(
+    expect(tab.card("Expected moves").locator("td")).to_have_text(
         [cell for heir in dict.fromkeys(heirs.values()) for cell in ("leadership", "node3", heir, ", ".join(str(s) for s in heirs if heirs[s] == heir))]
     )
     counts = [(now.count(node), loss["leaders"].count(node)) for node in NODES]
-    expect(column(tab, "Nodes", "Leads")).to_have_text([f"{before} → {after}" if before != after else str(before) for before, after in counts])
+    expect(column(tab, "Nodes", "Leaders")).to_have_text([f"{before} → {after}" if before != after else str(before) for before, after in counts])
 
     # With five nodes, a shard can lose its majority while the cluster keeps its own.
     shard = min(heirs)
     tab.pretend("ring/what-if/node3", {**loss, "leaders": [*loss["leaders"][:shard], None, *loss["leaders"][shard + 1 :]]})
     tab.refresh()
-    expect(tab.notice("1 shard would have no majority")).to_contain_class("bad")
-    expect(tab.rows(within=tab.card("Would move")).first.locator("td")).to_have_text(["leadership", "node3", "nobody", str(shard)])
+    expect(tab.notice("1 shard would have no quorum")).to_contain_class("bad")
+    expect(tab.rows(within=tab.card("Expected moves")).first.locator("td")).to_have_text(["leadership", "node3", "none", str(shard)])
     tab.shoot("ring-what-if-no-majority")
-    tab.press("Back to now")
-    expect(column(tab, "Nodes", "Leads")).to_have_text([str(before) for before, _ in counts])
+    tab.press("End simulation")
+    expect(column(tab, "Nodes", "Leaders")).to_have_text([str(before) for before, _ in counts])
     assert dots(tab) == {}
 
 
@@ -68,7 +68,7 @@ def test_moves_under_way_are_listed_and_marked(api, tab):
     ]
     tab.pretend("ring", ring)
     tab.go("ring")
-    expect(tab.card("Moving").locator("td")).to_have_text(
+    expect(tab.card("Moves in progress").locator("td")).to_have_text(
         [*("new replica", "–", "node2", str(arrives)), *("old replica", "node3", "–", str(leaves)), *("leadership", "node3", "node1", ", ".join(map(str, led)))]
     )
     assert dots(tab) == {arrives: "node2", leaves: "node3", **dict.fromkeys(led, "node1")}
@@ -99,6 +99,6 @@ def test_a_node_is_called_drained_only_when_its_shards_have_left(cluster, api, t
     expect(tab.card("node3").locator(".state")).to_have_text("drained")
     tab.go("ring")
     expect(column(tab, "Nodes", "Replicas")).to_have_text(["12", "12", "0"])
-    expect(column(tab, "Nodes", "Leads").last).to_have_text("0")
+    expect(column(tab, "Nodes", "Leaders").last).to_have_text("0")
     expect(tab.main.locator(".shard path")).to_have_count(2 * 12)
     tab.shoot("ring-drained")

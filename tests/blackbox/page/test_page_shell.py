@@ -14,14 +14,14 @@ def test_a_view_that_cannot_be_shown_says_why(tab):
     for address in ("#/nowhere", "#/queues/%E0"):
         tab.go("limits")
         tab.page.goto(tab.origin + address)
-        expect(tab.notice("There is no such view for you.")).to_be_visible()
+        expect(tab.notice("This page does not exist, or you do not have access to it.")).to_be_visible()
     tab.page.route("**/views/log.js", lambda route: route.abort())
     tab.page.get_by_role("link", name="Log", exact=True).click()
-    expect(tab.notice("This view cannot be fetched")).to_contain_text("Reload the page")
+    expect(tab.notice("Failed to load this page")).to_contain_text("Reload the page")
     tab.page.goto(tab.origin + "#/ring?if=forgotten")
     expect(tab.main.get_by_role("alert")).to_contain_text("no node 'forgotten'")
     tab.main.get_by_role("link", name="Back to the list").click()
-    expect(tab.card("Now")).to_be_visible()
+    expect(tab.card("Current placement")).to_be_visible()
 
 
 def test_tabs_share_the_login_and_the_theme(cluster, tab):

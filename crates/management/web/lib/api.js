@@ -1,8 +1,9 @@
-// Requests to the node that served the page. Addresses are relative, for proxies that add a prefix.
+// HTTP client for the node that served the UI. URLs are relative, so that the UI works behind a
+// proxy that adds a path prefix.
 
 /** @typedef {Record<string, string | number | boolean | string[] | null | undefined>} Query */
 
-/** The node gives up after 15 s, and after 120 s for definitions. */
+/** Longer than the node's own timeouts, which are 15 s, or 120 s for definitions. */
 const [TIMEOUT_MS, DEFINITIONS_TIMEOUT_MS] = [20_000, 130_000];
 
 export const token = {
@@ -17,12 +18,13 @@ export const token = {
 };
 
 /**
- * Browsers resolve dots even if they are escaped, and the request would hit another object.
+ * Whether a name can be used as a URL path segment. Browsers resolve `.` and `..` even when they
+ * are escaped, so the request would reach a different object.
  * @param {string} name
  */
 export const isAddressable = (name) => !["", ".", ".."].includes(name);
 
-/** An answer other than success. */
+/** An HTTP response with an error status. */
 export class ApiError extends Error {
   /** @param {number} status @param {string} reason */
   constructor(status, reason) {
@@ -32,12 +34,12 @@ export class ApiError extends Error {
 }
 
 /**
- * A path whose names are escaped: path`queues/${vhost}/${name}`.
+ * Template tag that percent-encodes each name: path`queues/${vhost}/${name}`.
  * @param {TemplateStringsArray} parts @param {string[]} names
  */
 export function path(parts, ...names) {
   const bad = names.find((name) => !isAddressable(name));
-  if (bad !== undefined) throw new Error(`A browser cannot address the name “${bad}”.`);
+  if (bad !== undefined) throw new Error(`The name “${bad}” cannot be used in a URL.`);
   return String.raw({ raw: parts }, ...names.map(encodeURIComponent));
 }
 
@@ -65,16 +67,19 @@ export async function send(method, target, body, headers) {
     cache: "no-store",
     signal: AbortSignal.timeout(timeoutMs),
   }).catch(() => {
-    throw new Error("The node does not answer.");
+    throw new Error("The node is not responding.");
   });
   if (response.ok) return response;
-  // A missing permission has the same status as a login that has ended.
+  // 401 means either a missing permission or an ended session. Check the session to find out.
   if (response.status === 401 && sentToken === token.get()) {
     if (target !== "session") await send("GET", "session");
     else if (method !== "POST") token.drop();
   }
   const errorBody = await response.json().catch(() => ({}));
-  throw new ApiError(response.status, errorBody.reason ?? `The answer was ${response.status}.`);
+  throw new ApiError(
+    response.status,
+    errorBody.reason ?? `Request failed with HTTP status ${response.status}.`,
+  );
 }
 
 /** @template T @param {string} target @param {Query} query @returns {Promise<T>} */
@@ -99,17 +104,18 @@ export async function post(target, body = {}) {
 }
 
 /**
- * Saves an object, and words the outcome with whatever the node keeps without an effect.
+ * Saves an object and returns a status message, which lists any settings that the node stores but
+ * ignores.
  * @param {string} target @param {object} body
  */
 export async function put(target, body) {
   const ignored = (await send("PUT", target, body)).headers.get("warren-without-effect");
   const names = ignored?.split(",").map(decodeURIComponent).join(", ");
-  return names ? `Saved, but without effect: ${names}` : "Saved.";
+  return names ? `Saved, but these settings have no effect: ${names}` : "Saved.";
 }
 
 /**
- * Parses JSON and keeps the digits of 64-bit numbers, where the browser can: ids in headers.
+ * Parses JSON without rounding 64-bit integers, such as ids in headers, if the browser supports it.
  * @param {string} text
  */
 export function parseExactly(text) {

@@ -1,4 +1,4 @@
-// Elements from code. A string always becomes a text node: the page has no way to parse markup.
+// Builds and updates DOM elements. Strings always become text nodes, so the UI never parses markup.
 
 /** @typedef {Node | string | number | false | null | undefined} Leaf */
 /** @typedef {Leaf | Leaf[] | (Leaf | Leaf[])[]} Content */
@@ -10,7 +10,7 @@ const properties = new WeakMap();
 /**
  * @template {keyof HTMLElementTagNameMap} Tag
  * @param {Tag} tag
- * @param {Attributes | string} [attributes] A string is the class.
+ * @param {Attributes | string} [attributes] A string is shorthand for the class attribute.
  * @param {Content[]} content
  */
 export function h(tag, attributes = {}, ...content) {
@@ -41,7 +41,8 @@ export function fill(element, attributes, content) {
 }
 
 /**
- * Absent content keeps its place as an empty text, so that its siblings keep theirs.
+ * Converts content to nodes. Absent content becomes an empty text node, so that its siblings keep
+ * their indexes between updates.
  * @param {Content[]} content
  */
 function nodes(content) {
@@ -50,7 +51,8 @@ function nodes(content) {
 }
 
 /**
- * Changes only what differs, so that focus, selection, scrolling and typed text survive a refresh.
+ * Updates the children of `parent` in place. Only differences are applied, so that focus,
+ * selection, scroll position and typed text survive a refresh.
  * @param {Element} parent @param {Content[]} content
  */
 export function update(parent, ...content) {
@@ -67,7 +69,7 @@ export function update(parent, ...content) {
 
 /** @param {Element} old @param {Element} fresh */
 function patch(old, fresh) {
-  // Once somebody has chosen an option, its attribute no longer selects it.
+  // After the user has picked an option, setting the `selected` attribute has no effect.
   if (old instanceof HTMLOptionElement && !old.defaultSelected && fresh.hasAttribute("selected"))
     old.selected = true;
   for (const name of old.getAttributeNames()) {
@@ -81,12 +83,12 @@ function patch(old, fresh) {
     Reflect.set(old, name, assigned[name] ?? null);
   }
   properties.set(old, assigned);
-  // A component draws its own content.
+  // Custom elements render their own children.
   if (!customElements.get(old.localName)) update(old, [...fresh.childNodes]);
 }
 
 /**
- * A handler for the value of a field.
+ * Returns an event listener that passes the value of the input to `handler`.
  * @param {(value: string) => void} handler
  */
 export function withValue(handler) {

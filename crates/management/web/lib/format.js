@@ -1,4 +1,4 @@
-// Numbers and values in words. A number that is not known is a dash, never a zero.
+// Formats numbers and values for display. An unknown number is shown as a dash, never as zero.
 
 /** @import { Stats } from "../api.js" */
 
@@ -37,7 +37,7 @@ export const plain = (value) => (typeof value === "string" ? value : JSON.string
 export const reason = (error) => (error instanceof Error ? error.message : String(error));
 
 /**
- * Cuts the middle out: names mostly differ at their ends.
+ * Truncates text in the middle, because names usually differ at their start or end.
  * @param {string} text @param {number} maxLength
  */
 export function shortened(text, maxLength) {
@@ -46,5 +46,8 @@ export function shortened(text, maxLength) {
   return `${chars.slice(0, half).join("")}…${chars.slice(1 - half).join("")}`;
 }
 
-/** @param {string} name The default exchange has this name in paths and permissions. */
+/**
+ * Returns `amq.default` for the default exchange, its name in URLs and permissions.
+ * @param {string} name
+ */
 export const exchangeName = (name) => name || "amq.default";

@@ -1,4 +1,4 @@
-// The user, its rights, and the virtual host that it looks at.
+// The logged-in user, their permissions and the selected virtual host.
 
 /** @import { AllowedNames, Session } from "../api.js" */
 import { get, path, send, token } from "./api.js";
@@ -18,12 +18,15 @@ export async function logIn(user, password) {
 }
 
 export async function logOut() {
-  // The browser forgets the token even if the node cannot be told.
+  // Drop the token locally even if the request fails.
   await send("DELETE", "session").catch(console.warn);
   token.drop();
 }
 
-/** @param {string} tag An administrator has the rights of all tags. */
+/**
+ * Whether the user has a tag. The administrator tag implies all others.
+ * @param {string} tag
+ */
 export function has(tag) {
   return session.tags.includes(tag) || session.tags.includes("administrator");
 }
@@ -36,13 +39,16 @@ export function permitted(vhost, names) {
 export const vhosts = () => session.vhosts.map(({ name }) => name);
 export const vhostsToDeclareIn = () => session.vhosts.filter((v) => v.declares).map((v) => v.name);
 
-/** The chosen virtual host; none stands for all. */
+/** The selected virtual host; `undefined` means all virtual hosts. */
 export const scope = {
   get: () => vhosts().find((name) => name === sessionStorage.getItem("warren.vhost")),
   set: (/** @type {string} */ name) => sessionStorage.setItem("warren.vhost", name),
-  /** Whether rows have to say which virtual host they are of. */
+  /** Whether tables need a virtual host column. */
   isMixed: () => !scope.get() && session.vhosts.length !== 1,
-  /** @param {string} list The path of a list over all virtual hosts. */
+  /**
+   * Restricts the API path of a cluster-wide list to the selected virtual host.
+   * @param {string} list
+   */
   narrow(list) {
     const vhost = scope.get();
     if (!vhost) return list;

@@ -1,10 +1,11 @@
-// Who serves the shards.
+// Derives shard leadership and availability from the ring.
 
 /** @import { Placement, Ring } from "../api.js" */
 
 /**
- * The table names a leader until a majority writes down another. One that is down, or lacks a
- * majority of its replicas, serves nothing meanwhile.
+ * Returns the placements with `leader` set to null where the shard is unavailable. The routing
+ * table lists a leader until a quorum commits a new one, even if that leader is down or has lost
+ * the majority of its replicas.
  * @param {Ring} ring @returns {Placement[]}
  */
 export function effectivePlacements({ members, placements }) {
@@ -24,7 +25,7 @@ export const isMajority = (up, group) =>
   group.filter((node) => up.has(node)).length * 2 > group.length;
 
 /**
- * Whether a node has a replica of a shard that lacks its majority.
+ * Whether a node hosts a replica of a shard that has lost its quorum.
  * @param {Ring | undefined} ring @param {string} node
  */
 export function isNeededForQuorum(ring, node) {
@@ -34,12 +35,16 @@ export function isNeededForQuorum(ring, node) {
   );
 }
 
-/** @param {Ring | undefined} ring Only monitors see it. */
+/**
+ * Counts shards without a leader. `ring` is undefined without the monitoring tag.
+ * @param {Ring | undefined} ring
+ */
 export const leaderlessCount = (ring) =>
   ring ? effectivePlacements(ring).filter(({ leader }) => !leader).length : 0;
 
 /**
- * A node counts as drained from the operator's word on, long before it may be stopped.
+ * Whether a node still hosts shards. The API reports a node as drained as soon as the operator
+ * requests the drain, long before it is safe to stop.
  * @param {Ring | undefined} ring @param {string} node
  */
 export function hostsShards(ring, node) {

@@ -1,28 +1,31 @@
-// The base of all views: loads, draws, and does so again while somebody looks.
+// Base class of all views. A view loads its data, renders it, and polls while the tab is visible.
 
 /** @import { Content } from "./dom.js" */
 import { ApiError } from "./api.js";
 import { h, update } from "./dom.js";
 import { reason } from "./format.js";
 
-/** The pause in typing after which the node is asked. */
+/** Debounce delay between the last keystroke and the request. */
 export const TYPING_MS = 150;
 
-/** @param {string[]} names Addresses are RabbitMQ's: `#/queues/VHOST/NAME`. */
+/**
+ * Builds a URL fragment in RabbitMQ's format: `#/queues/VHOST/NAME`.
+ * @param {string[]} names
+ */
 export const address = (...names) => `#/${names.map(encodeURIComponent).join("/")}`;
 
 /** @template Data */
 export class View extends HTMLElement {
   periodMs = 5000;
-  /** Its heading while it has nothing to show. */
+  /** Heading shown when loading fails and there is no data to render. */
   caption = "";
   /** @type {Data | undefined} */
   #data;
-  /** @type {unknown} Why the last load has failed. */
+  /** @type {unknown} Error from the last load. */
   #failure;
   #loadedAt = new Date();
   #timer = 0;
-  /** An answer counts only if no newer question was asked. */
+  /** Incremented for each load, so that responses to older requests are discarded. */
   #requestId = 0;
 
   /** @param {string[]} names @param {URLSearchParams} query */
@@ -34,12 +37,12 @@ export class View extends HTMLElement {
 
   /** @returns {Promise<Data>} */
   load() {
-    throw new Error("a view has its own load()");
+    throw new Error("subclasses must implement load()");
   }
 
   /** @param {Data} _data @returns {Content} */
   render(_data) {
-    throw new Error("a view has its own render()");
+    throw new Error("subclasses must implement render()");
   }
 
   connectedCallback() {
@@ -67,7 +70,7 @@ export class View extends HTMLElement {
       this.#failure = outcome.reason;
       if (statusOf(this.#failure) === 404) this.#data = undefined;
     }
-    // A node that takes long is asked less often.
+    // Poll a slow node less often.
     const pause = Math.max(this.periodMs, Math.min(15_000, 3 * (performance.now() - startedAt)));
     this.#timer = setTimeout(() => document.hidden || this.refresh(), pause);
     this.draw();
@@ -77,15 +80,15 @@ export class View extends HTMLElement {
     const [data, failure] = [this.#data, this.#failure];
     if (statusOf(failure) === 404) return update(this, notFound(reason(failure)));
     if (data) {
-      const age = `The view is from ${this.#loadedAt.toLocaleTimeString()}. Trying again.`;
+      const age = `Showing data from ${this.#loadedAt.toLocaleTimeString()}. Retrying.`;
       update(this, !!failure && errorNotice(failure, age), this.render(data));
-    } else if (failure)
-      update(this, h("h1", "", this.caption), errorNotice(failure, "Trying again."));
+    } else if (failure) update(this, h("h1", "", this.caption), errorNotice(failure, "Retrying."));
     else update(this, h("p", "loading", "Loading…"));
   }
 
   /**
-   * Changes the view's state, which stands in its address so that it can be passed on.
+   * Updates the view's query parameters and reloads it. The state is kept in the URL so that links
+   * can be shared.
    * @param {Record<string, string>} changes
    */
   setQuery(changes, delayMs = 0) {
@@ -94,7 +97,10 @@ export class View extends HTMLElement {
     this.#timer = setTimeout(() => this.refresh(), delayMs);
   }
 
-  /** @param {Record<string, string>} changes For the address only: nothing is loaded. */
+  /**
+   * Updates the query parameters in the URL without reloading.
+   * @param {Record<string, string>} changes
+   */
   updateUrl(changes) {
     for (const [name, value] of Object.entries(changes)) {
       if (value) this.query.set(name, value);
@@ -119,22 +125,20 @@ function errorNotice(failure, retryNote) {
   return h(
     "div",
     alert,
-    h("strong", "", "The cluster cannot answer this now"),
-    h(
-      "p",
-      "",
-      sectionName() && ["The ", overview, " says what is wrong and what to do. "],
-      retryNote,
-    ),
-    h("small", "", `The node says: ${reason(failure)}.`),
+    h("strong", "", "The cluster is temporarily unavailable"),
+    h("p", "", sectionName() && ["The ", overview, " shows the cause and the remedy. "], retryNote),
+    h("small", "", `Reason: ${reason(failure)}.`),
   );
 }
 
-/** @param {string} cause Objects come and go with their clients: that is no fault of the node. */
+/**
+ * Renders a 404. It is not styled as an error, because clients routinely delete objects.
+ * @param {string} cause
+ */
 function notFound(cause) {
   return [
-    h("h1", "", "Not there"),
-    h("p", { role: "alert" }, `The node says: ${cause}.`),
+    h("h1", "", "Not found"),
+    h("p", { role: "alert" }, `Reason: ${cause}.`),
     h("p", "", h("a", { class: "button", href: address(sectionName()) }, "Back to the list")),
   ];
 }

@@ -1,4 +1,4 @@
-// The bindings of a queue or an exchange, with binding and unbinding.
+// Lists, adds and removes the bindings of a queue or an exchange.
 
 /** @import { Binding, Page, AllowedNames } from "../api.js" */
 /** @import { View } from "../lib/view.js" */
@@ -10,13 +10,16 @@ import { input, pairsField, readPairs, select } from "./fields.js";
 import { Listing } from "./listing.js";
 import { badge, button, card, code, exchangeLink, link, pairs } from "./widgets.js";
 
-/** @param {Page<Binding>} page The names whose permissions decide on its buttons. */
+/**
+ * Returns the names whose permissions determine which Unbind buttons are shown.
+ * @param {Page<Binding>} page
+ */
 export const namesIn = (page) => page.items.flatMap((b) => [b.source, b.destination]);
 
 export class Bindings {
   /**
    * @param {Pick<View<unknown>, "names" | "query" | "setQuery">} view
-   * @param {"queue" | "source" | "destination"} role The part that the view's object has in them.
+   * @param {"queue" | "source" | "destination"} role The object's role in the listed bindings.
    */
   constructor(view, role) {
     this.vhost = view.names[0];
@@ -41,7 +44,7 @@ export class Bindings {
       isSource
         ? { title: "To", cell: (b) => destination(b.vhost, b) }
         : { title: "From", cell: (b) => exchangeLink(b.vhost, b.source) },
-      { title: "Key", cell: (b) => code(b.routing_key) },
+      { title: "Routing key", cell: (b) => code(b.routing_key) },
       { title: "Arguments", cell: (b) => pairs(b.arguments) },
       { title: "", cell: (b) => unbindButton(b, allowed), end: true },
     ]);
@@ -54,25 +57,25 @@ export class Bindings {
       role === "source"
         ? [
             input("To", "to", { required: true }),
-            select("Kind", "kind", [
+            select("Destination type", "kind", [
               ["q", "queue"],
               ["e", "exchange"],
             ]),
           ]
         : input("From exchange", "from", { required: true });
     openDialog({
-      title: `Bind “${name}”`,
+      title: `Add binding for “${name}”`,
       verb: "Bind",
       body: [
         h("div", "beside", other),
-        input("Binding key", "key"),
+        input("Routing key", "key"),
         pairsField("Arguments", "arguments", ["x-match"]),
       ],
       async act(form) {
         const { from = name, to = name, kind = role === "queue" ? "q" : "e" } = form;
         const body = { routing_key: form.key, arguments: readPairs(form.arguments) };
         await send("POST", path`bindings/${vhost}/e/${from}/${kind}/${to}`, body);
-        return "Bound.";
+        return "Binding added.";
       },
     });
   }
@@ -91,7 +94,7 @@ function unbindButton(binding, allowed) {
   return destroyButton(
     "Unbind",
     `“${destination}” from “${exchangeName(source)}”`,
-    `The binding with key “${routing_key}” routes no more messages.`,
+    `The binding with routing key “${routing_key}” will be removed.`,
     () =>
       path`bindings/${vhost}/e/${source}/${destination_type[0]}/${destination}/${properties_key}`,
   );

@@ -1,4 +1,4 @@
-// Ten minutes of some figures as lines. The pointer or the arrow keys read single samples.
+// Line chart of the last ten minutes. The pointer or the arrow keys select a single sample.
 
 /** @import { Metrics, Sample } from "../api.js" */
 import { fill, h, svg, update } from "../lib/dom.js";
@@ -6,7 +6,7 @@ import { compact, number } from "../lib/format.js";
 
 const SPAN_MS = 600_000;
 const STEP_MS = 5000;
-/** Samples further apart are not joined: nothing is known of the time between them. */
+/** Samples further apart than this are not joined, because there is no data between them. */
 const GAP_MS = 8000;
 
 /** @typedef {{samples: Sample[], series: {key: keyof Metrics, label: string}[]}} Plot */
@@ -88,7 +88,10 @@ class Chart extends HTMLElement {
 /** @param {Sample} sample */
 const x = (sample) => (100 - (100 * sample.age_ms) / SPAN_MS).toFixed(2);
 
-/** @param {number} maxValue The answer is round, and so is its half. */
+/**
+ * Rounds up to an axis maximum whose half is also a round number.
+ * @param {number} maxValue
+ */
 function axisMax(maxValue) {
   const unit = 10 ** Math.floor(Math.log10(Math.max(maxValue, 1)));
   return unit * ([2, 4, 6, 8].find((times) => times * unit >= maxValue) ?? 10);

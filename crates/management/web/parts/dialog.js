@@ -1,5 +1,5 @@
-// Changes: a form that asks, and a word on the outcome. Dialogs lie outside the view, so that a
-// refresh never changes what is about to be confirmed.
+// Modal dialogs for changes, and toasts that report the result. Dialogs are rendered outside the
+// view, so that a refresh cannot alter what the user is about to confirm.
 
 /** @import { Content } from "../lib/dom.js" */
 import { send } from "../lib/api.js";
@@ -17,8 +17,8 @@ const TOAST_MS = 6000;
  * @property {Content} body
  * @property {string} verb
  * @property {boolean} [destroys]
- * @property {(values: Record<string, string>) => Promise<string>} act Answers with the outcome.
- * @property {(values: Record<string, string>) => Promise<Content>} [preview] Follows the typing.
+ * @property {(values: Record<string, string>) => Promise<string>} act Returns a status message.
+ * @property {(values: Record<string, string>) => Promise<Content>} [preview] Runs on input.
  */
 
 /** @param {DialogOptions} question */
@@ -47,7 +47,7 @@ export function openDialog({ title, body, verb, destroys, act, preview }) {
       else toast(reason(error), true);
     }
     submit.disabled = false;
-    // A button that is disabled loses the focus.
+    // Disabling the submit button removed its focus, so restore it.
     if (dialog.open && document.activeElement === document.body) focused.focus();
   };
   if (preview) updatePreviewOnInput(form, previewArea, preview);
@@ -55,7 +55,11 @@ export function openDialog({ title, body, verb, destroys, act, preview }) {
   dialog.showModal();
 }
 
-/** @param {HTMLFormElement} form @param {Element} into @param {Required<DialogOptions>["preview"]} preview */
+/**
+ * @param {HTMLFormElement} form
+ * @param {Element} into
+ * @param {Required<DialogOptions>["preview"]} preview
+ */
 function updatePreviewOnInput(form, into, preview) {
   let timer = 0;
   const show = async () => {
@@ -71,9 +75,9 @@ function updatePreviewOnInput(form, into, preview) {
 }
 
 /**
- * A button that asks before it sends a DELETE.
+ * Returns a button that sends a DELETE request after confirmation.
  * @param {string} verb @param {string} object @param {string} consequence
- * @param {() => string} target @param {string} [next] The address to go on to.
+ * @param {() => string} target @param {string} [next] URL to open afterwards.
  */
 export function destroyButton(verb, object, consequence, target, next) {
   const act = async () => {
@@ -90,7 +94,7 @@ export function destroyButton(verb, object, consequence, target, next) {
 }
 
 /**
- * A button for an action that needs no question.
+ * Returns a button that runs an action without confirmation.
  * @param {string} label @param {() => Promise<string | undefined>} act
  */
 export function actionButton(label, act) {

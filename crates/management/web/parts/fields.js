@@ -1,4 +1,4 @@
-// The fields of forms.
+// Form fields and their parsers.
 
 /** @import { Fields } from "../api.js" */
 /** @import { Attributes } from "../lib/dom.js" */
@@ -21,7 +21,7 @@ export function input(label, name, more) {
 
 /**
  * @param {string} label @param {string} name
- * @param {(string | string[])[]} options Values, or pairs of a value and its words.
+ * @param {(string | string[])[]} options Values, or `[value, label]` pairs.
  * @param {string | null} [chosen] @param {Attributes} [more]
  */
 export function select(label, name, options, chosen, more) {
@@ -34,7 +34,7 @@ export function select(label, name, options, chosen, more) {
 
 export const vhostField = (among = vhosts()) => select("Virtual host", "vhost", among, scope.get());
 
-/** @param {string} [fixed] The name of an object that exists. */
+/** @param {string} [fixed] Name of an existing object; makes the field read-only. */
 export function nameField(fixed) {
   return input("Name", "name", { required: true, value: fixed, readonly: !!fixed });
 }
@@ -45,12 +45,12 @@ export function checkbox(label, name, checked = false) {
 }
 
 /**
- * A field table as lines of `name = value`, which `readPairs` reads.
+ * Returns a text area for an AMQP field table, one `name = value` per line. See `readPairs`.
  * @param {string} label @param {string} name @param {string[]} suggested @param {Fields} provided
  */
 export function pairsField(label, name, suggested = [], provided = {}) {
   const lines = Object.entries(provided).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
-  const placeholder = "name = value, one a line";
+  const placeholder = "name = value, one per line";
   const area = h("textarea", { name, rows: 2, spellcheck: "false", placeholder }, lines.join("\n"));
   const add = (/** @type {string} */ key) => {
     area.value = `${area.value.trimEnd()}\n${key} = `.trimStart();
@@ -68,16 +68,16 @@ export function splitPairs(text) {
     .filter((line) => line.trim())
     .map((line) => {
       const at = line.indexOf("=");
-      if (at < 1) throw new Error(`“${line}” is not of the form name = value.`);
+      if (at < 1) throw new Error(`“${line}” is invalid: expected name = value.`);
       const name = line.slice(0, at).trim();
-      if (seen.has(name)) throw new Error(`“${name}” is given twice.`);
+      if (seen.has(name)) throw new Error(`“${name}” is specified twice.`);
       seen.add(name);
       return [name, line.slice(at + 1).trim()];
     });
 }
 
 /**
- * A value is JSON if it can be read as such, and else a string.
+ * Parses `name = value` lines. A value that is not valid JSON is treated as a string.
  * @param {string} text @returns {Fields}
  */
 export function readPairs(text) {

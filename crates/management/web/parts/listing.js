@@ -1,5 +1,5 @@
-// Long lists: the node searches, sorts and cuts them into pages, so that their length costs the
-// browser nothing.
+// Paginated lists. The node filters, sorts and paginates, so the browser's cost does not depend on
+// the length of the list.
 
 /** @import { Page } from "../api.js" */
 /** @import { View } from "../lib/view.js" */
@@ -15,7 +15,7 @@ import { table } from "./table.js";
 export class Listing {
   /**
    * @param {Pick<View<unknown>, "query" | "setQuery">} view
-   * @param {string} prefix Tells the lists of one view apart in its address.
+   * @param {string} prefix Query parameter prefix, which distinguishes several lists in one view.
    */
   constructor(view, prefix = "", size = 50) {
     this.view = view;
@@ -31,7 +31,7 @@ export class Listing {
   /** @param {Record<string, string>} changes */
   #setQuery(changes, delayMs = 0) {
     const own = Object.entries({ page: "", ...changes }).map(([k, v]) => [this.prefix + k, v]);
-    // Whoever gets the link has to search the same list.
+    // Put the virtual host in the URL, so that a shared link shows the same list.
     this.view.setQuery({ ...Object.fromEntries(own), scope: scope.get() ?? "" }, delayMs);
   }
 
@@ -52,19 +52,19 @@ export class Listing {
     } catch (error) {
       if (!(error instanceof ApiError && error.status === 400)) throw error;
       if (!page) {
-        // Every regular expression is wrong at some point of its typing.
+        // A partly typed regular expression is often invalid, so show the error inline.
         const all = await get(target, { page: 1, page_size: 1 });
         return { ...all, items: [], page_count: 0, errorMessage: error.message };
       }
     }
-    // The list has become shorter than the chosen page.
+    // The requested page no longer exists, so return to the first page.
     this.view.query.delete(`${this.prefix}page`);
     return this.load(target);
   }
 
   /**
    * @param {Page<Row>} page @param {string} noun @param {(Column<Row> | false)[]} columns
-   * @param {string} [by] What the node searches, where people would expect more of "the name".
+   * @param {string} [by] The fields that the filter matches, where "name" would be misleading.
    */
   card(page, noun, columns, by) {
     const head = h("header", "", this.search(by ? `by ${by}` : noun), this.pager(page));
@@ -75,9 +75,9 @@ export class Listing {
   search(subject) {
     return h("input", {
       type: "search",
-      placeholder: `Find ${subject}`,
-      "aria-label": `Find ${subject}`,
-      title: "A part of the name, or a regular expression that begins with ^",
+      placeholder: `Filter ${subject}`,
+      "aria-label": `Filter ${subject}`,
+      title: "Part of a name, or a regular expression starting with ^",
       value: this.#queryParam("name"),
       oninput: withValue((name) => this.#setQuery({ name }, TYPING_MS)),
     });

@@ -1,4 +1,4 @@
-// The login form. The password is sent once, and is kept nowhere.
+// The login form. The password is sent once and is never stored.
 
 import { h } from "../lib/dom.js";
 import { reason } from "../lib/format.js";
@@ -20,14 +20,14 @@ export class Login extends HTMLElement {
       "card",
       h("img", { src: "web/logo.svg", alt: "", width: 44, height: 44 }),
       h("div", "", h("h1", "", "Log in to Warren"), h("p", "muted", this.note ?? location.host)),
-      input("User", "user", { required: true, autocomplete: "username" }),
+      input("Username", "user", { required: true, autocomplete: "username" }),
       input("Password", "password", {
         required: true,
         type: "password",
         autocomplete: "current-password",
       }),
       failure,
-      h("button", "primary", "Log in"),
+      h("button", "primary", "Login"),
     );
     form.onsubmit = (event) => {
       event.preventDefault();
@@ -43,10 +43,13 @@ export class Login extends HTMLElement {
   }
 }
 
-/** @param {string} errorMessage The API has RabbitMQ's words. @param {string} user */
+/**
+ * Adds a remedy to RabbitMQ's "Not management user" error, which the API also returns.
+ * @param {string} errorMessage @param {string} user
+ */
 function describeLoginError(errorMessage, user) {
   if (errorMessage !== "Not management user") return errorMessage;
-  return `“${user}” has no tag that opens this page. An administrator can add “management” under Users, or run “warrenctl user set-tags NAME management”.`;
+  return `“${user}” has no tag that grants access to the management UI. An administrator can add the “management” tag under Users, or run “warrenctl user set-tags NAME management”.`;
 }
 
 customElements.define("warren-login", Login);

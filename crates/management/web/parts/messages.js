@@ -1,4 +1,4 @@
-// A look at the first messages of a queue. It takes none and marks none as redelivered.
+// Browses the messages at the head of a queue without consuming them or marking them redelivered.
 
 /** @import { Fields, Message } from "../api.js" */
 /** @import { Content } from "../lib/dom.js" */
@@ -11,13 +11,13 @@ import { badge, card, code, empty, fieldTable } from "./widgets.js";
 const [DEFAULT_COUNT, LARGE_COUNT] = [10, 100];
 /** Browsers take seconds to lay out megabytes of text. */
 const PAYLOAD_CHARS_MAX = 20_000;
-/** The year 10000. A greater timestamp is not in seconds, whatever AMQP says. */
+/** The year 10000. A larger timestamp cannot be in seconds, although AMQP specifies seconds. */
 const SECONDS_MAX = 253_402_300_800;
 
 export class Messages {
   /** @type {{messages: Message[], count: number, at: Date} | undefined} */
   #result;
-  /** An answer counts only if no newer look was taken. */
+  /** Incremented for each fetch, so that responses to older requests are discarded. */
   #requestId = 0;
 
   /** @param {{names: string[], draw(): void}} view @param {"messages" | "parked"} route */
@@ -31,12 +31,12 @@ export class Messages {
     return card(
       title,
       this.#body(),
-      actionButton("Look", () => this.#fetchMessages(DEFAULT_COUNT)),
+      actionButton("Browse", () => this.#fetchMessages(DEFAULT_COUNT)),
       actions,
     );
   }
 
-  /** After a change, which may have taken away the messages that are shown. */
+  /** Fetches the messages again after a change that may have removed them. */
   async reload() {
     if (!this.#result) return;
     await this.#fetchMessages(this.#result.count).catch((error) => {
@@ -52,11 +52,11 @@ export class Messages {
   }
 
   #body() {
-    if (!this.#result) return empty("Looking leaves the messages as they are.");
+    if (!this.#result) return empty("Browsing does not consume or modify messages.");
     const { messages, at } = this.#result;
     const more =
       messages.length === DEFAULT_COUNT &&
-      actionButton(`Look at ${LARGE_COUNT}`, () => this.#fetchMessages(LARGE_COUNT));
+      actionButton(`Browse ${LARGE_COUNT}`, () => this.#fetchMessages(LARGE_COUNT));
     const when = `${pluralize(messages.length, "message")} from the head, as of ${at.toLocaleTimeString()}`;
     return [messages.map(message), h("footer", "row muted", when, more)];
   }
@@ -99,7 +99,7 @@ function message(item, index) {
       item.age_ms > 0 && badge(`${duration(item.age_ms)} old`),
       item.payload_encoding === "base64" && badge("base64"),
       item.payload.length > PAYLOAD_CHARS_MAX &&
-        badge(`cut to ${number(PAYLOAD_CHARS_MAX)} characters`, "warn"),
+        badge(`truncated to ${number(PAYLOAD_CHARS_MAX)} characters`, "warn"),
       item.redelivered && badge("redelivered", "warn"),
       item.reason && badge(item.reason, "bad"),
     ),
@@ -109,8 +109,9 @@ function message(item, index) {
 }
 
 /**
- * Gives the date of a field in seconds since 1970. The number stays, as clients see it.
- * @param {Fields} fields Publishers may have put anything in their place. @param {string} name
+ * Formats a Unix timestamp field as a date, followed by the raw number that clients see.
+ * @param {Fields} fields Set by the publisher, so it may be any value.
+ * @param {string} name
  */
 function withDate(fields, name) {
   const seconds = fields?.[name];

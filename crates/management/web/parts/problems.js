@@ -1,4 +1,4 @@
-// The cluster's troubles in words, each with its remedy; the worst come first.
+// Notices about cluster problems, each with a remedy, most severe first.
 
 import { h } from "../lib/dom.js";
 /** @import { Cluster, History, Member, Overview, Ring } from "../api.js" */
@@ -8,20 +8,20 @@ import { hostsShards, isMajority, isNeededForQuorum, leaderlessCount } from "../
 import { address } from "../lib/view.js";
 import { link, notice } from "./widgets.js";
 
-/** A queue without a consumer is worth a word from this length on. */
+/** Minimum number of ready messages at which a queue without consumers triggers a warning. */
 const BACKLOG_WARNING_MIN = 1000;
 
 /**
  * @typedef {object} ClusterHealth
  * @property {Overview} overview
  * @property {History} history
- * @property {Member[]} nodes Empty for users who may not see them.
+ * @property {Member[]} nodes Empty without the monitoring tag.
  * @property {Ring | undefined} ring
- * @property {Cluster | undefined} cluster Asked for only while a node is down.
- * @property {string[]} checks The reasons why those of `CHECKS` have failed, or empty texts.
+ * @property {Cluster | undefined} cluster Fetched only while a node is down.
+ * @property {string[]} checks Failure reason for each entry of `CHECKS`; empty if the check passed.
  */
 
-/** Health checks that every user may ask for. */
+/** Health checks that are available to every user. */
 export const CHECKS = [
   "health",
   "health/checks/alarms",
@@ -38,9 +38,9 @@ export function problems(health) {
   ];
   all.sort((a, b) => Number(b.matches(".bad")) - Number(a.matches(".bad")));
   const summary = health.nodes.length
-    ? "Every node runs, every shard has a leader, and no publisher is blocked."
-    : "This node serves clients, and no publisher is blocked.";
-  return all.length ? all : [notice("good", "All is well", summary)];
+    ? "All nodes are running, every shard has a leader, and no publishers are blocked."
+    : "This node is serving clients, and no publishers are blocked.";
+  return all.length ? all : [notice("good", "No problems detected", summary)];
 }
 
 /** @param {number} shards */
@@ -48,11 +48,14 @@ export function leaderlessNotice(shards) {
   return notice(
     "bad",
     `${pluralize(shards, "shard")} without a leader`,
-    "Their queues take and give nothing. If that lasts, start the nodes that are down: a shard needs a majority of its replicas.",
+    "Queues in these shards cannot accept or deliver messages. If this persists, start the nodes that are down: a shard needs a majority of its replicas.",
   );
 }
 
-/** @param {ClusterHealth} health In a large cluster, not every node votes. */
+/**
+ * Whether the metadata group lacks a quorum. In a large cluster only some nodes vote.
+ * @param {ClusterHealth} health
+ */
 function lacksMajority({ cluster, nodes }) {
   if (!cluster) return false;
   const running = new Set(nodes.filter(({ running }) => running).map(({ name }) => name));
@@ -73,41 +76,41 @@ function* clusterProblems(health) {
   if (lacksMajority(health))
     yield notice(
       "bad",
-      "This node reaches no majority of the cluster",
-      "Start the nodes that are down with their data folders, or mend the network to them. Until then, none can be forgotten or replaced.\nIf their data is lost, restore all nodes from one backup, or start all with empty folders and import your definitions, without messages. “Backup and restore” in the manual has the steps.",
+      "This node cannot reach a majority of the cluster",
+      "Restart the nodes that are down with their data directories, or restore network connectivity to them. Until then, no node can be forgotten or replaced.\nIf their data is lost, restore all nodes from one backup, or start all nodes with empty data directories and import your definitions, which do not include messages. See “Backup and restore” in the manual.",
     );
   if (unhealthy)
     yield notice(
       "bad",
-      "This node serves no clients",
-      `It says: ${unhealthy}. Use another node, and start those that are down.`,
+      "This node is not serving clients",
+      `Reason: ${unhealthy}. Use another node, and start the nodes that are down.`,
     );
   if (!session.vhosts.length)
     yield notice(
       "warn",
-      "You have permissions in no virtual host",
-      "Queues and exchanges stay hidden from you until an administrator gives you some.",
+      "You have no access to any virtual host",
+      "Ask an administrator to grant you permissions. Until then you cannot see queues or exchanges.",
     );
   if (leaderlessCount(ring)) yield leaderlessNotice(leaderlessCount(ring));
   if (expiry)
     yield notice(
       "warn",
       "A certificate of this node expires within two weeks",
-      "Renew it: links and clients refuse one that has expired.",
+      "Renew it: peers and clients reject expired certificates.",
     );
-  // Monitors are told node by node.
+  // Users with the monitoring tag get per-node notices instead of those below.
   if (nodes.length) return;
   if (alarm)
     yield notice(
       "bad",
       "Publishers are blocked",
-      "A node is low on memory or disk. Consume or purge long queues, and tell an operator.",
+      "A node is low on memory or disk space. Consume or purge long queues, and notify an operator.",
     );
   if (overview.silent_nodes.length)
     yield notice(
       "warn",
-      "A node does not answer",
-      "The numbers lack its queues until others take them over.",
+      "A node is not responding",
+      "The totals exclude its queues until other nodes take them over.",
     );
 }
 
@@ -124,8 +127,8 @@ function* nodeProblems(node, health) {
       "bad",
       `${name} is down`,
       lacksMajority(health) || isNeededForQuorum(ring, name)
-        ? "Start it again with its data folder: the nodes that run cannot take its place."
-        : `Start it again, and stop no other node meanwhile. If it is gone for good, run “warrenctl cluster forget ${name}”.`,
+        ? "Restart it with its data directory: the running nodes cannot replace it without a quorum."
+        : `Restart it, and do not stop other nodes until it is back. If it is permanently lost, run “warrenctl cluster forget ${name}”.`,
     );
     return;
   }
@@ -138,40 +141,40 @@ function* nodeProblems(node, health) {
   if (node.disk_free_alarm)
     yield notice(
       "bad",
-      `${name} is low on disk: publishers are blocked`,
-      `Make room until more than ${bytes(node.disk_free_limit)} are free.`,
+      `${name} is low on disk space: publishers are blocked`,
+      `Free up disk space until more than ${bytes(node.disk_free_limit)} is available.`,
     );
-  // Of the node that is asked, its own reason has been told.
+  // `clusterProblems` has already reported this for the node that serves the UI.
   if (!node.serves_clients && !(unhealthy && name === session.node))
     yield notice(
       "warn",
-      `${name} is catching up or cut off`,
-      "It serves no clients meanwhile. If that lasts, read its log.",
+      `${name} is catching up or partitioned`,
+      "It is not serving clients. If this persists, check its log.",
     );
   if (node.fd_total && node.fd_used > 0.9 * node.fd_total)
     yield notice(
       "warn",
       `${name} is running out of file descriptors`,
-      "Raise its limit of open files, or look for clients that leak connections.",
+      "Raise its open file limit, or look for clients that leak connections.",
     );
   if (node.being_drained && hostsShards(ring, name))
     yield notice("warn", `${name} is being drained`, [
-      "Keep it running until its shards have left. The ",
+      "Keep it running until its shards have moved to other nodes. The ",
       link("ring"),
-      " shows their moves.",
+      " shows the progress.",
     ]);
   else if (node.being_drained)
     yield notice(
       "warn",
       `${name} is drained`,
-      `After the maintenance, run “warrenctl cluster revive ${name}”.`,
+      `After maintenance, run “warrenctl cluster revive ${name}”.`,
     );
   for (const other of nodes.filter((other) => other.running && other.name > name)) {
     if (node.cluster_links.some((link) => link.name === other.name)) continue;
     yield notice(
       "warn",
       `${name} has no link to ${other.name}`,
-      "Check that UDP passes between their cluster ports.",
+      "Check that UDP traffic is allowed between their cluster ports.",
     );
   }
 }
@@ -181,15 +184,15 @@ function* messageProblems({ overview, history, checks: [, , , parked] }) {
   if (parked) {
     const href = `${address("queues")}?sort=messages_parked&reverse=true`;
     yield notice("warn", "Messages are parked", [
-      "They could be neither delivered nor dead-lettered. Open ",
+      "These messages could be neither delivered nor dead-lettered. Open ",
       h("a", { href }, "their queues"),
       " to return, move or discard them.",
     ]);
   }
   const dropped = rate(overview.message_stats, "drop_unroutable");
   if (dropped >= 0.1)
-    yield notice("warn", `Messages that reach no queue are dropped: ${number(dropped)} a second`, [
-      "Try their routing key in the ",
+    yield notice("warn", `Unroutable messages are being dropped: ${number(dropped)} per second`, [
+      "Trace their routing key in the ",
       link("topology"),
       ", then add a binding or an alternate exchange.",
     ]);
@@ -197,10 +200,10 @@ function* messageProblems({ overview, history, checks: [, , , parked] }) {
     (q) => q.ready >= BACKLOG_WARNING_MIN && !q.consumers && !q.deliver,
   );
   for (const { vhost, name, ready } of unconsumed.slice(0, 3)) {
-    yield notice("warn", `${number(ready)} messages wait without a consumer`, [
-      "Start a consumer of ",
+    yield notice("warn", `${number(ready)} messages are ready in a queue with no consumers`, [
+      "Start a consumer on ",
       link("queues", vhost, name),
-      ", or bound its length with a policy.",
+      ", or limit its length with a policy.",
     ]);
   }
 }

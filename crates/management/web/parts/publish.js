@@ -1,4 +1,4 @@
-// Publishing one message.
+// Dialog that publishes one message.
 
 import { path, post } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -14,7 +14,7 @@ const SUGGESTED_PROPERTIES = [
   "expiration",
   "priority",
 ];
-/** The API passes over other names without a word, as RabbitMQ's does. */
+/** Checked here because the API, like RabbitMQ's, silently ignores unknown properties. */
 const ALL_PROPERTIES = [
   ...SUGGESTED_PROPERTIES,
   "app_id",
@@ -28,12 +28,16 @@ const ALL_PROPERTIES = [
 /** All other properties are strings, even `expiration`. */
 const NUMERIC_PROPERTIES = ["priority", "timestamp", "delivery_mode"];
 
-/** @param {string} vhost @param {string} exchange @param {string} [queue] Fixes the routing key. */
+/**
+ * @param {string} vhost
+ * @param {string} exchange
+ * @param {string} [queue] If set, used as the routing key.
+ */
 export function publishButton(vhost, exchange, queue) {
   const open = () =>
     openDialog({
       title: `Publish to “${queue ?? exchange}”`,
-      verb: "Publish",
+      verb: "Publish message",
       body: [
         !queue && input("Routing key", "key"),
         field("Payload", h("textarea", { name: "payload", rows: 5, spellcheck: "false" })),
@@ -53,11 +57,11 @@ export function publishButton(vhost, exchange, queue) {
           payload_encoding: form.base64 ? "base64" : "string",
           properties: properties(form),
         });
-        if (!routed) throw new Error("The message was published, but reached no queue.");
-        return "Published.";
+        if (!routed) throw new Error("Message published, but not routed to any queue.");
+        return "Message published.";
       },
     });
-  return button("Publish", open, "primary");
+  return button("Publish message", open, "primary");
 }
 
 /** @param {Record<string, string>} form */
@@ -66,7 +70,7 @@ function properties(form) {
   const unknown = Object.keys(typed).find((name) => !ALL_PROPERTIES.includes(name));
   if (unknown !== undefined)
     throw new Error(
-      `There is no property “${unknown}”. Use one of ${ALL_PROPERTIES.join(", ")}, or make it a header.`,
+      `Unknown property “${unknown}”. Use one of ${ALL_PROPERTIES.join(", ")}, or set it as a header.`,
     );
   const provided = splitPairs(form.properties).map(([name, text]) => [
     name,

@@ -1,4 +1,4 @@
-// The buttons that act on a queue and its messages, as far as the user may press them.
+// Buttons that act on a queue and its messages. Each is shown only if the user has permission.
 
 /** @import { BulkResult, AllowedNames, Queue, ReturnResult } from "../api.js" */
 import { path, post, send } from "../lib/api.js";
@@ -19,12 +19,12 @@ const target = (queue, below = "") => path`queues/${queue.vhost}/${queue.name}` 
 const describeQueue = (queue) => `queue “${queue.name}” in ${queue.vhost}`;
 /** @param {string} verb @param {BulkResult} result */
 const outcome = (verb, { messages, more }) =>
-  `${verb} ${pluralize(messages, "message")}.${more ? " Time ran out: repeat it for the rest." : ""}`;
+  `${verb} ${pluralize(messages, "message")}.${more ? " The operation timed out; repeat it for the remaining messages." : ""}`;
 
 /** @param {Queue} queue @param {AllowedNames} allowed */
 export function queueActions(queue, allowed) {
   const configures = allowed.configure.includes(queue.name) && !queue.exclusive;
-  const consequence = `Its messages (${number(queue.messages)}) and bindings are lost for good, and its consumers (${number(queue.consumers)}) are cancelled.`;
+  const consequence = `Its messages (${number(queue.messages)}) and bindings will be permanently deleted, and its consumers (${number(queue.consumers)}) will be cancelled.`;
   return [
     allowed.write.includes("amq.default") && publishButton(queue.vhost, "amq.default", queue.name),
     configures && pauseButton(queue),
@@ -39,24 +39,30 @@ export function queueActions(queue, allowed) {
   ];
 }
 
-/** @param {Queue} queue @param {AllowedNames} allowed Its user reads the queue. */
+/**
+ * The caller must check that the user has read permission on the queue.
+ * @param {Queue} queue @param {AllowedNames} allowed
+ */
 export function messageActions(queue, allowed) {
   const publishes = allowed.write.includes("amq.default");
-  const consequence = `Its ready messages (${number(queue.messages_ready)}) are lost for good. Those that consumers hold stay.`;
+  const consequence = `Its ready messages (${number(queue.messages_ready)}) will be permanently deleted. Unacked messages are not affected.`;
   return [
-    publishes && button("Move", () => move(queue, "/move")),
+    publishes && button("Move messages", () => move(queue, "/move")),
     publishes && button("Return dead letters", () => returnDeadLetters(queue)),
     destroyButton("Purge", describeQueue(queue), consequence, () => target(queue, "/contents")),
   ];
 }
 
-/** @param {Queue} queue @param {AllowedNames} allowed Its user reads the queue. */
+/**
+ * The caller must check that the user has read permission on the queue.
+ * @param {Queue} queue @param {AllowedNames} allowed
+ */
 export function parkedActions(queue, allowed) {
   const parked = `${pluralize(queue.messages_parked ?? 0, "parked message")} of ${describeQueue(queue)}`;
   const discard = () =>
     openDialog({
       title: `Discard ${parked}?`,
-      body: h("p", "", "They are lost for good."),
+      body: h("p", "", "The messages will be permanently deleted."),
       verb: "Discard",
       destroys: true,
       act: async () =>
@@ -66,7 +72,8 @@ export function parkedActions(queue, allowed) {
     actionButton("Return to the queue", async () =>
       outcome("Returned", await post(target(queue, "/parked/return"))),
     ),
-    allowed.write.includes("amq.default") && button("Move", () => move(queue, "/parked/move")),
+    allowed.write.includes("amq.default") &&
+      button("Move messages", () => move(queue, "/parked/move")),
     button("Discard", discard, "danger"),
   ];
 }
@@ -83,11 +90,10 @@ function pauseButton(queue) {
 function move(queue, route) {
   openDialog({
     title: `Move ${route === "/move" ? "ready" : "parked"} messages out of ${describeQueue(queue)}`,
-    verb: "Move",
+    verb: "Move messages",
     body: [
-      input("To queue", "queue", { required: true }),
-      route === "/move" &&
-        input("How many", "count", { type: "number", min: 1, placeholder: "All" }),
+      input("Destination queue", "queue", { required: true }),
+      route === "/move" && input("Count", "count", { type: "number", min: 1, placeholder: "All" }),
     ],
     async act(form) {
       const count = form.count ? Number(form.count) : undefined;
@@ -105,7 +111,7 @@ function returnDeadLetters(queue) {
     title: `Return the dead letters in ${describeQueue(queue)}`,
     verb: "Return",
     body: [
-      h("p", "", "Each goes back to the queue where it died."),
+      h("p", "", "Each message is returned to the queue that dead-lettered it."),
       select("Reason", "reason", REASONS),
     ],
     preview: async ({ reason }) => returnPreview(await run(reason, true)),
@@ -117,10 +123,10 @@ function returnDeadLetters(queue) {
 function returnPreview({ queues, missing, more }) {
   const gone = Object.keys(missing).join(", ");
   return [
-    table(Object.entries(queues), "No message would go back.", [
-      { title: "Back to", cell: ([name]) => name },
+    table(Object.entries(queues), "No messages would be returned.", [
+      { title: "Original queue", cell: ([name]) => name },
       { title: more ? "Messages, at least" : "Messages", count: ([, count]) => count },
     ]),
-    gone && h("p", "muted", `Dead letters of queues that are gone stay here: ${gone}`),
+    gone && h("p", "muted", `Dead letters from these deleted queues will not be returned: ${gone}`),
   ];
 }

@@ -1,21 +1,23 @@
-// The shards in a circle: the leader's colour outside, those of the other replicas within.
+// Draws the shards as a ring. The outer band has the leader's colour, and the inner bands have the
+// followers' colours.
 
 /** @import { Placement } from "../api.js" */
 import { svg } from "../lib/dom.js";
 
-/** More shards than these have no room for their numbers. */
+/** Above this shard count, the shard numbers do not fit and are omitted. */
 const NUMBERED_MAX = 64;
-/** Up to so many have room for numbers that can be read on a phone. */
+/** Up to this shard count, the numbers can be drawn large enough to read on a phone. */
 const ROOMY_MAX = 32;
 
 /**
  * @typedef {object} Scene
  * @property {Placement[]} shards
- * @property {Map<number, string | null>} markers Shards with a dot, and the node whose colour it has.
+ * @property {Map<number, string | null>} markers Shards to mark with a dot, each mapped to the node
+ * whose colour the dot has.
  * @property {boolean} dimUnmarked
  * @property {(node: string) => boolean} isUp
  * @property {(node: string | null) => string} tone
- * @property {string[]} caption A number and its meaning.
+ * @property {string[]} caption The number in the centre and its label.
  */
 
 /** @param {Scene} scene */
@@ -57,7 +59,7 @@ function sector({ shard, leader, replicas }, { shards, markers, dimUnmarked, isU
     svg(
       "title",
       {},
-      `Shard ${shard}: led by ${leader ?? "nobody"}, replicas on ${replicas?.join(", ") ?? "no node yet"}`,
+      `Shard ${shard}: leader ${leader ?? "none"}, replicas on ${replicas?.join(", ") ?? "no node yet"}`,
     ),
     arc(176, 40, tone(leader)),
     followers.map((node, index) => arc(148 - 11 * index, 7, isUp(node) ? tone(node) : "absent")),

@@ -1,4 +1,4 @@
-// The rules that hold for a queue, with the source of each.
+// The effective settings of a queue, and the argument or policy that sets each one.
 
 /** @import { Queue, QueueSetting } from "../api.js" */
 import { exists, isAddressable, path, search } from "../lib/api.js";
@@ -15,18 +15,21 @@ export function settingsCard(queue) {
     return h("a", { href: address("policies") }, `${source.replace("_", " ")} ${queue[source]}`);
   };
   return card(
-    "Rules",
-    table(queue.rules ?? [], "No argument or policy sets any.", [
+    "Effective settings",
+    table(queue.rules ?? [], "No arguments or policies apply.", [
       {
-        title: "Rule",
+        title: "Setting",
         cell: (setting) => [setting.key, " ", code(plain(setting.value)), humanReadable(setting)],
       },
-      { title: "From", cell: source },
+      { title: "Source", cell: source },
     ]),
   );
 }
 
-/** @param {QueueSetting} setting Nobody reads a day out of 86400000. */
+/**
+ * Formats a large duration or size with a unit, for example 86400000 as "1 d".
+ * @param {QueueSetting} setting
+ */
 function humanReadable({ key, value }) {
   if (typeof value !== "number" || value < 1000) return false;
   const isTime = /ttl$|expires$|timeout$|retry-m(in|ax)$/.test(key);
@@ -35,7 +38,7 @@ function humanReadable({ key, value }) {
 }
 
 /**
- * Rules may name exchanges that nobody has declared.
+ * Returns the exchanges in `names` that do not exist. Settings can refer to undeclared exchanges.
  * @param {string} vhost @param {(string | undefined)[]} names
  */
 export async function missingExchanges(vhost, names) {
@@ -59,16 +62,16 @@ export function deadLetters(queue, missing) {
     deadLetterSetting(queue, "exchange"),
     deadLetterSetting(queue, "routing-key"),
   ];
-  if (exchange === undefined) return "have no exchange";
+  if (exchange === undefined) return "no dead letter exchange";
   if (missing.includes(exchange))
-    return h("span", "lacking", `reach no queue: their exchange “${exchange}” does not exist`);
+    return h("span", "lacking", `unroutable: exchange “${exchange}” does not exist`);
   const href = address("topology") + search({ vhost, exchange: exchangeName(exchange), key });
   return h(
     "span",
     "",
-    "go to ",
+    "sent to ",
     exchangeLink(vhost, exchange),
-    key === undefined ? " with their own key" : [" with key ", code(key)],
+    key === undefined ? " with their original routing key" : [" with routing key ", code(key)],
     " · ",
     h("a", { href }, "trace"),
   );

@@ -1,4 +1,4 @@
-// The frame around the views: navigation, the choice of virtual host and theme, and the address.
+// The application shell: navigation, the virtual host and theme selectors, and URL routing.
 
 /** @import { AnyView, Section } from "../sections.js" */
 import { h, svg, update, withValue } from "../lib/dom.js";
@@ -32,7 +32,9 @@ export class Shell extends HTMLElement {
     this.#listening.abort();
   }
 
-  /** Others add virtual hosts and change rights while the page is open. */
+  /**
+   * Navigates and reloads the session, since virtual hosts and permissions can change at any time.
+   */
   async #onHashChange() {
     this.#navigate();
     const before = JSON.stringify(session);
@@ -56,7 +58,7 @@ export class Shell extends HTMLElement {
     if (scopeFromUrl) scope.set(scopeFromUrl);
     const placeholder = section
       ? h("p", "loading", "Loading…")
-      : notice("warn", "There is no such view for you.");
+      : notice("warn", "This page does not exist, or you do not have access to it.");
     this.#view = undefined;
     this.#main.replaceChildren(placeholder);
     document.title = [names.at(-1), section?.title, "Warren"].filter(Boolean).join(" · ");
@@ -64,7 +66,7 @@ export class Shell extends HTMLElement {
     if (!section) return;
     try {
       const view = await openView(section, names, query);
-      // The user may have gone on meanwhile.
+      // The user may have navigated away while the view was loading.
       if (placeholder.isConnected) this.#view = view;
       placeholder.replaceWith(view);
     } catch (error) {
@@ -72,15 +74,15 @@ export class Shell extends HTMLElement {
       placeholder.replaceWith(
         notice(
           "bad",
-          "This view cannot be fetched",
-          "Reload the page when the node answers again.",
+          "Failed to load this page",
+          "Reload the page when the node is reachable again.",
         ),
       );
     }
   }
 
   async #refresh() {
-    // A change may have been one of the user's own rights. The view tells of a failure.
+    // The change may have affected the user's own permissions. The view reports any failure.
     await loadSession().catch(console.warn);
     this.#redraw();
   }
@@ -111,7 +113,9 @@ export class Shell extends HTMLElement {
           h("small", "", `${session.name} at ${session.node}`),
         ),
       ),
-      select("Scope", "scope", [["", "All virtual hosts"], ...vhosts()], scope.get(), { onchange }),
+      select("Virtual host", "scope", [["", "All virtual hosts"], ...vhosts()], scope.get(), {
+        onchange,
+      }),
       h(
         "nav",
         "",
@@ -158,7 +162,7 @@ function entry(section) {
   return h("a", { href: address(section.name), "aria-current": current }, icon, section.title);
 }
 
-/** The section, the names and the state that the address holds. */
+/** Parses the URL fragment into a section, object names and query parameters. */
 function currentRoute() {
   const [path, rest] = location.hash.slice(2).split("?");
   const query = new URLSearchParams(rest);
@@ -172,7 +176,7 @@ function currentRoute() {
       query,
     };
   } catch {
-    // An address with a broken escape leads nowhere.
+    // A URL with invalid percent-encoding matches no section.
     return { names: [], query };
   }
 }

@@ -1,4 +1,4 @@
-// Tables of rows that are at hand.
+// Renders rows that are already loaded as a table.
 
 /** @import { Content } from "../lib/dom.js" */
 import { h } from "../lib/dom.js";
@@ -11,17 +11,20 @@ import { empty } from "./widgets.js";
  * @typedef {object} Column
  * @property {string} title
  * @property {(row: Row) => Content} [cell]
- * @property {(row: Row) => number | undefined} [count] A number, instead of a cell.
- * @property {string} [sort] The field that the API sorts it by.
- * @property {boolean} [wide] Whether phones do without it.
- * @property {boolean} [end] Whether it is set flush right, as numbers are.
+ * @property {(row: Row) => number | undefined} [count] Numeric alternative to `cell`.
+ * @property {string} [sort] API field to sort by.
+ * @property {boolean} [wide] Whether the column is hidden on phones.
+ * @property {boolean} [end] Whether the column is right-aligned, like numeric columns.
  */
 /** @typedef {{by: string, reverse: boolean, change(by: string, reverse: boolean): void}} Order */
 
 const ROWS_MAX = 200;
-/** With more columns, a phone shows each row as a name with its values below. Buttons take two. */
+/**
+ * Above this column count, phones show each row as a name with its values stacked below. A button
+ * column counts as two.
+ */
 const PHONE_COLUMNS_MAX = 3;
-/** A phone has to break such a word for its table to fit. Shorter ones stay whole. */
+/** Words of this length must be broken for the table to fit a phone. Shorter words stay whole. */
 const LONG_WORD = /\S{13}/;
 
 /**
@@ -77,7 +80,7 @@ function head(column, order) {
   const { sort, title } = column;
   if (!order || !sort) return h("th", classes(column), title);
   const direction = order.by === sort && (order.reverse ? "descending" : "ascending");
-  // People look for the greatest numbers first.
+  // Numeric columns start in descending order, since the largest values matter most.
   const onclick = () =>
     order.change(sort, direction ? !order.reverse : !!(column.count || column.end));
   return h(

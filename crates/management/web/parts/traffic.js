@@ -1,4 +1,5 @@
-// Rates and lengths, now and over ten minutes: of the cluster, of a virtual host or of a queue.
+// Message rates and queue lengths of the cluster, a virtual host or a queue: current values and
+// ten-minute charts.
 
 /** @import { Metrics, History, Totals } from "../api.js" */
 import { h } from "../lib/dom.js";
@@ -16,18 +17,21 @@ export function traffic(totals, { samples }) {
   return h(
     "div",
     "columns",
-    panel("Messages a second", [
-      { key: "publish", label: "In", now: knownRate(totals, "publish") },
-      { key: "deliver", label: "Out", now: knownRate(totals, "deliver_get") },
+    panel("Message rates (per second)", [
+      { key: "publish", label: "Publish", now: knownRate(totals, "publish") },
+      { key: "deliver", label: "Deliver / get", now: knownRate(totals, "deliver_get") },
     ]),
-    panel("Messages waiting", [
+    panel("Queued messages", [
       { key: "ready", label: "Ready", now: totals.messages_ready },
-      { key: "unacked", label: "Unacknowledged", now: totals.messages_unacknowledged },
+      { key: "unacked", label: "Unacked", now: totals.messages_unacknowledged },
     ]),
   );
 }
 
-/** @param {Totals} totals @param {string} name A queue that is down has no rate, not even zero. */
+/**
+ * Returns a message rate, or `undefined` instead of zero if the queue is down.
+ * @param {Totals} totals @param {string} name
+ */
 export function knownRate(totals, name) {
   return totals.messages === undefined ? undefined : rate(totals.message_stats, name);
 }

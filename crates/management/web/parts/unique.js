@@ -1,9 +1,11 @@
-// The API replaces an object of the same name without a word. A form called "Add" must not.
+// Duplicate name check for "Add" forms, because a PUT silently replaces an existing object.
 
 import { exists } from "../lib/api.js";
 
 /** @param {string} target */
 export async function ensureNameUnused(target) {
   if (await exists(target))
-    throw new Error("That name is taken. Choose another, or edit the one that exists.");
+    throw new Error(
+      "That name is already in use. Choose another name, or edit the existing object.",
+    );
 }

@@ -1,4 +1,4 @@
-// The small pieces that views are made of.
+// Small UI elements shared by the views.
 
 /** @import { QueueOrExchange, Fields, Named, AllowedNames } from "../api.js" */
 /** @import { Content } from "../lib/dom.js" */
@@ -31,15 +31,15 @@ export function notice(tone, title, more) {
 }
 
 /**
- * Why an object has no buttons, if the user may do nothing with it.
+ * Returns a notice that explains the missing buttons if the user has no permission on the object.
  * @param {Named} object @param {string} kind @param {AllowedNames} allowed
  */
 export function noPermissionNotice({ vhost, name }, kind, allowed) {
   if (Object.values(allowed).some((names) => names.includes(name))) return undefined;
   const href = address("permissions") + search({ user: session.name });
   const remedy = has("administrator")
-    ? ["An administrator needs them, too. Set ", h("a", { href }, "your permissions"), "."]
-    : "An administrator can widen them.";
+    ? ["Administrators also need permissions. Set ", h("a", { href }, "your permissions"), "."]
+    : "Ask an administrator to extend them.";
   return notice("accent", `Your permissions in ${vhost} do not cover this ${kind}`, remedy);
 }
 
@@ -52,7 +52,7 @@ export const empty = (text) => h("p", "empty", text);
 /** @param {string} text */
 export const code = (text) => (text ? h("code", "", text) : h("span", "muted", "(empty)"));
 
-/** @param {string[]} names The last one is shown. */
+/** @param {string[]} names URL segments; the last is the link text. */
 export const link = (...names) => h("a", { href: address(...names) }, names.at(-1));
 
 /** @param {string} vhost @param {string} name */
@@ -65,7 +65,10 @@ export function state(name = "unknown") {
   return h("span", `state ${isHealthy ? "good" : isBad ? "bad" : "warn"}`, name);
 }
 
-/** @param {Record<string, Content>} all Those that are false are left out. */
+/**
+ * Renders a definition list, omitting entries whose value is `false`.
+ * @param {Record<string, Content>} all
+ */
 export function facts(all) {
   const entries = Object.entries(all).filter(([, value]) => value !== false);
   return h(
@@ -80,7 +83,10 @@ export function fieldTable(all) {
   return facts(Object.fromEntries(Object.entries(all).map(([k, v]) => [k, nested(v)])));
 }
 
-/** @param {unknown} value Tables, and lists of them as `x-death` is one, are shown by field. */
+/**
+ * Renders a field value. Tables and arrays of tables, such as `x-death`, are shown field by field.
+ * @param {unknown} value
+ */
 function nested(value) {
   const items = [value].flat();
   const tables = items.filter((item) => item instanceof Object);

@@ -1,18 +1,19 @@
-// The boxes and edges of the topology: folded to a readable size, with a traced message's way in.
+// Builds the boxes and edges of the topology graph. Collapses large exchanges to a readable size
+// and highlights the route of a traced message.
 
 /** @import { Destination, Explanation, Source, Step, Topology, BindingMatch } from "../api.js" */
 import { exchangeName, number, pluralize } from "../lib/format.js";
 
-/** Ends of a folded exchange, and of an unfolded one. */
+/** Maximum destinations shown for a collapsed and for an expanded exchange. */
 const [FOLDED, UNFOLDED] = [6, 40];
 
 /**
  * @typedef {object} Box
  * @property {"exchange" | "queue" | "fold"} kind
- * @property {string} name A fold has that of its exchange.
+ * @property {string} name For a `fold` box (the expand/collapse toggle), the exchange's name.
  * @property {string} label
  * @property {string} note
- * @property {number} rate Publishes to an exchange, or arrivals in a queue.
+ * @property {number} rate Incoming messages per second.
  * @property {boolean} highlighted
  * @property {Edge[]} incoming
  * @property {Edge[]} outgoing
@@ -30,7 +31,7 @@ const [FOLDED, UNFOLDED] = [6, 40];
 export class Graph {
   /** @type {Map<string, Box>} */
   boxes = new Map();
-  /** The bindings that the edges stand for. */
+  /** Number of bindings that the edges represent. */
   bindings = 0;
 
   /**
@@ -41,7 +42,7 @@ export class Graph {
     const steps = new Map(trace?.steps.slice(0, UNFOLDED).map((step) => [step.exchange, step]));
     const sources = new Map(topology.exchanges.map((source) => [source.name, source]));
     const diverting = trace?.steps.map(({ via }) => typeof via !== "string" && via.alternate_of);
-    // The traced way comes first, and is drawn even where the filter would leave it out.
+    // The traced route comes first, and is drawn even if the filter would exclude it.
     for (const name of new Set([...steps.keys(), ...sources.keys()])) {
       const [source, step] = [sources.get(name), steps.get(name)];
       const from = this.#box("exchange", exchangeName(name));
@@ -62,7 +63,12 @@ export class Graph {
     }
   }
 
-  /** @param {Box} from @param {Source | undefined} source @param {Step | undefined} step @param {boolean} isUnfolded */
+  /**
+   * @param {Box} from
+   * @param {Source | undefined} source
+   * @param {Step | undefined} step
+   * @param {boolean} isUnfolded
+   */
   #addDestinations(from, source, step, isUnfolded) {
     const results = Map.groupBy(
       step?.bindings ?? [],
@@ -77,7 +83,8 @@ export class Graph {
     const ranked = [...ends].sort(
       ([a], [b]) => Number(isHighlighted(b)) - Number(isHighlighted(a)),
     );
-    // Traffic chooses the ends and names order them, so that they keep their places as rates change.
+    // Select destinations by traffic but sort them by name, so that they stay in position as rates
+    // change.
     const shown = ranked
       .splice(0, isUnfolded ? UNFOLDED : FOLDED)
       .sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
@@ -86,13 +93,18 @@ export class Graph {
     const hidden = Math.max(source?.end_count ?? 0, ends.size) - shown.length;
     if (!hidden && shown.length <= FOLDED) return;
     const fold = this.#box("fold", from.name);
-    fold.label = hidden ? `${number(hidden)} more` : "All are shown";
-    fold.note = isUnfolded ? (hidden ? "find by name, or fold" : "fold") : "unfold";
+    fold.label = hidden ? `${number(hidden)} more` : "All shown";
+    fold.note = isUnfolded ? (hidden ? "filter by name, or collapse" : "collapse") : "expand";
     fold.rate = ranked.reduce((sum, [, end]) => sum + (end.rate ?? 0), 0);
     connect(from, fold, { dashed: true, highlighted: ranked.some(([id]) => isHighlighted(id)) });
   }
 
-  /** @param {Box} from @param {string | undefined} type @param {Destination} end @param {BindingMatch[]} results */
+  /**
+   * @param {Box} from
+   * @param {string | undefined} type
+   * @param {Destination} end
+   * @param {BindingMatch[]} results
+   */
   #addDestination(from, type, end, results) {
     const to = this.#box(kindOf(end), end.name);
     if (!end.is_exchange && end.messages !== undefined) {
@@ -130,7 +142,8 @@ export class Graph {
 }
 
 /**
- * Whether a binding's arguments count, and not its key. A delaying exchange may be of either sort.
+ * Whether a binding matches on its arguments instead of its routing key. A delayed-message exchange
+ * can do either.
  * @param {string | undefined} type @param {BindingMatch} binding
  */
 export function matchesHeaders(type, binding) {
@@ -139,8 +152,9 @@ export function matchesHeaders(type, binding) {
 }
 
 /**
- * What an exchange of this type asks of a message on its way to an end.
- * @param {string | undefined} type @param {Destination} end @param {BindingMatch | undefined} result
+ * Returns the edge label: the routing key or headers that a message needs to reach the destination.
+ * @param {string | undefined} type @param {Destination} end
+ * @param {BindingMatch | undefined} result
  */
 function condition(type, end, result) {
   if (type === "fanout") return "";
@@ -149,7 +163,7 @@ function condition(type, end, result) {
   const text = result
     ? headers.map(([k, v]) => `${k}=${JSON.stringify(v)}`).join(" ")
     : end.keys[0];
-  // The default mode of headers would crowd out what tells them apart.
+  // Omit the default `x-match`, which would crowd out the headers that distinguish the bindings.
   return text.replace('x-match="all"', "").trim();
 }
 

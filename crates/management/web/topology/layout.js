@@ -1,21 +1,29 @@
-// Places for boxes, from left to right, and the traffic of edges.
+// Positions the boxes from left to right and estimates the traffic on each edge.
 //
 // Topologies are mostly trees, so a depth-first walk gives each leaf a row and centres exchanges on
-// their children: no edges of that tree cross. Columns follow the longest way from an entrance.
+// their children. No edges of that tree cross. A box's column is its longest path from a root.
 
 /** @import { Box, Edge } from "./graph.js" */
 
 const HEIGHT = 42;
 const GAP = 10;
-/** Each edge that enters a box has a line for its key. */
+/** Vertical space for each incoming edge of a box, enough for its label. */
 export const PORT = 20;
 
-/** @typedef {{column: number, y: number, height: number, parent?: Box, supply: number, demand: number}} Position */
+/**
+ * @typedef {object} Position
+ * @property {number} column
+ * @property {number} y
+ * @property {number} height
+ * @property {Box} [parent]
+ * @property {number} supply
+ * @property {number} demand
+ */
 
 export class Layout {
   /** @type {Map<Box, Position>} */
   #positions = new Map();
-  /** @type {Box[]} Each box before those that it leads to, but for cycles. */
+  /** @type {Box[]} Boxes in topological order, ignoring edges that close a cycle. */
   #order = [];
   height = GAP;
 
@@ -25,7 +33,7 @@ export class Layout {
       (a, b) => Number(b.highlighted) - Number(a.highlighted) || a.name.localeCompare(b.name),
     );
     const roots = ranked.filter((box) => !box.incoming.length);
-    // A cycle may have no entrance.
+    // A cycle may not be reachable from any root.
     for (const box of [...roots, ...ranked.filter((box) => box.outgoing.length)]) {
       if (this.#positions.has(box)) continue;
       this.#walk(box);
@@ -45,8 +53,9 @@ export class Layout {
   }
 
   /**
-   * Nodes count by exchange and by queue, not by binding. An edge carries at most what reaches its
-   * source, and at most what arrives behind it.
+   * Estimates the message rate of an edge. Nodes count messages per exchange and per queue, not per
+   * binding, so this is an upper bound: the lower of the rate into the source and the rate into the
+   * queues downstream.
    * @param {Edge} edge
    */
   traffic({ from, to }) {

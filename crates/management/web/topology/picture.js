@@ -1,4 +1,4 @@
-// The topology as SVG.
+// Renders the topology graph as SVG.
 
 /** @import { Box, Edge } from "./graph.js" */
 import { svg } from "../lib/dom.js";
@@ -9,14 +9,14 @@ import { Layout, PORT } from "./layout.js";
 const MARGIN = 20;
 const [EXCHANGE_WIDTH, QUEUE_WIDTH] = [160, 210];
 const COLUMN_MIN = 370;
-/** The straight end of an edge, on which its key stands. */
+/** Length of the straight final segment of an edge, which carries the label. */
 const KEY_WIDTH = 125;
 const STROKE_MAX = 14;
 
 /**
  * @typedef {object} PictureOptions
  * @property {string} vhost
- * @property {number} availableWidth The width that is there; a picture that needs more scrolls.
+ * @property {number} availableWidth A picture wider than this scrolls.
  * @property {boolean} isTraced
  * @property {(exchange: string) => void} toggle
  */
@@ -34,7 +34,7 @@ export function picture(boxes, options) {
   const drawn = edges.map((edge) => {
     const [x, y] = [left(edge.to), port(edge, layout)];
     const start = [left(edge.from) + EXCHANGE_WIDTH, layout.of(edge.from).y];
-    // A box's row is free to the right of its parent, so an edge joins the row there.
+    // A box's row is empty to the right of its parent, so the edge can join the row there.
     const parent = layout.of(edge.to).parent ?? edge.from;
     const bendX = Math.max(left(edge.from), left(parent)) + step - KEY_WIDTH;
     const d = x > start[0] ? forward(start, bendX, [x, y]) : backward(start, [x, y]);
@@ -56,7 +56,10 @@ export function picture(boxes, options) {
   );
 }
 
-/** @param {Edge} edge @param {Layout} layout Edges enter a box in the order of their sources. */
+/**
+ * Returns the y coordinate at which an edge enters its box. Edges are ordered by source position.
+ * @param {Edge} edge @param {Layout} layout
+ */
 function port(edge, layout) {
   const all = edge.to.incoming.toSorted((a, b) => layout.of(a.from).y - layout.of(b.from).y);
   return layout.of(edge.to).y + (all.indexOf(edge) - (all.length - 1) / 2) * PORT;
@@ -68,7 +71,10 @@ function forward([x0, y0], bendX, [x, y]) {
   return `M${x0} ${y0}C${middle} ${y0} ${middle} ${y} ${bendX} ${y}H${x}`;
 }
 
-/** @param {number[]} start @param {number[]} end The edge that closes a cycle runs below its boxes. */
+/**
+ * Returns the path of an edge that closes a cycle. It runs below both boxes.
+ * @param {number[]} start @param {number[]} end
+ */
 function backward([x0, y0], [x, y]) {
   const below = Math.max(y0, y) + 36;
   return `M${x0} ${y0}C${x0 + 20} ${y0} ${x0 + 20} ${below} ${x0} ${below}H${x}C${x - 20} ${below} ${x - 20} ${y} ${x} ${y}`;
@@ -99,7 +105,8 @@ function boxShape(box, x, layout, { vhost, toggle }) {
   const onclick = (/** @type {MouseEvent} */ event) => {
     event.preventDefault();
     toggle(box.name);
-    // Another box is in this one's place now. Only the keyboard follows the fold out of sight.
+    // The redraw reused this element for another box, so move the focus back to the toggle. Scroll
+    // to it only for keyboard users.
     const fold = document.querySelector(`[data-folds="${CSS.escape(box.name)}"]`);
     if (fold instanceof SVGElement) fold.focus({ preventScroll: event.detail > 0 });
   };

@@ -1,4 +1,4 @@
-// Channels: their list, and one of them.
+// The channel list and the channel detail view.
 
 /** @import { Channel, Page } from "../api.js" */
 /** @import { Column } from "../parts/table.js" */
@@ -13,24 +13,24 @@ import { card, facts, heading, link, state } from "../parts/widgets.js";
 
 /** @param {Channel} channel */
 const mode = (channel) =>
-  channel.confirm ? "confirms" : channel.transactional ? "transactions" : "plain";
+  channel.confirm ? "confirm" : channel.transactional ? "transactional" : "plain";
 
 /** @returns {(Column<Channel> | false)[]} */
 export const channelColumns = () => [
-  { title: "Name", cell: (c) => link("channels", c.name), sort: "name" },
+  { title: "Channel", cell: (c) => link("channels", c.name), sort: "name" },
   vhostColumn(),
-  { title: "User", cell: (c) => c.user, sort: "user", wide: true },
+  { title: "User name", cell: (c) => c.user, sort: "user", wide: true },
   { title: "Mode", cell: mode, wide: true },
   { title: "Consumers", count: (c) => c.consumer_count, sort: "consumer_count", wide: true },
   { title: "Prefetch", count: (c) => c.prefetch_count, sort: "prefetch_count", wide: true },
   { title: "Unacked", count: (c) => c.messages_unacknowledged, sort: "messages_unacknowledged" },
   {
-    title: "In/s",
+    title: "Publish/s",
     count: (c) => rate(c.message_stats, "publish"),
     sort: "message_stats.publish_details.rate",
   },
   {
-    title: "Out/s",
+    title: "Deliver/s",
     count: (c) => rate(c.message_stats, "deliver_get"),
     sort: "message_stats.deliver_get_details.rate",
   },
@@ -63,7 +63,7 @@ export class ChannelView extends View {
   /** @param {Channel} channel */
   render(channel) {
     const rated = (/** @type {string} */ name) =>
-      `${number(rate(channel.message_stats, name))} a second`;
+      `${number(rate(channel.message_stats, name))} per second`;
     return [
       heading(channel.name, [
         `Channel of ${channel.user} in ${channel.vhost}`,
@@ -74,9 +74,9 @@ export class ChannelView extends View {
         facts({
           Connection: link("connections", channel.connection_details.name),
           Mode: mode(channel),
-          Prefetch: channel.prefetch_count || "unlimited",
-          Unacknowledged: number(channel.messages_unacknowledged),
-          Unconfirmed: number(channel.messages_unconfirmed),
+          "Prefetch count": channel.prefetch_count || "unlimited",
+          "Messages unacknowledged": number(channel.messages_unacknowledged),
+          "Messages unconfirmed": number(channel.messages_unconfirmed),
           Published: rated("publish"),
           Delivered: rated("deliver_get"),
           Acknowledged: rated("ack"),

@@ -1,4 +1,4 @@
-// Client connections: their list, and one of them.
+// The connection list and the connection detail view.
 
 /** @import { Channel, Connection, Page } from "../api.js" */
 /** @import { Column } from "../parts/table.js" */
@@ -42,7 +42,7 @@ const columns = () => [
     sort: "name",
   },
   vhostColumn(),
-  { title: "User", cell: (c) => c.user, sort: "user" },
+  { title: "User name", cell: (c) => c.user, sort: "user" },
   { title: "Node", cell: (c) => c.node, sort: "node", wide: true },
   { title: "State", cell: (c) => state(c.state), sort: "state" },
   { title: "Channels", count: (c) => c.channels, sort: "channels", wide: true },
@@ -76,7 +76,7 @@ export class ConnectionView extends View {
   render([connection, channels]) {
     const { name, user, vhost } = connection;
     const consequence =
-      "Its unacknowledged messages go back to their queues, and its exclusive queues are deleted.";
+      "Its unacknowledged messages will be requeued, and its exclusive queues will be deleted.";
     const close = destroyButton(
       "Close",
       `connection “${name}” of ${user}`,
@@ -86,9 +86,9 @@ export class ConnectionView extends View {
     );
     const details = facts({
       Node: connection.node,
-      Since: new Date(connection.connected_at).toLocaleString(),
-      Login: connection.auth_mechanism,
-      TLS: connection.ssl_protocol ?? "none",
+      "Connected at": new Date(connection.connected_at).toLocaleString(),
+      Authentication: connection.auth_mechanism,
+      "SSL / TLS": connection.ssl_protocol ?? "none",
       Heartbeat: connection.timeout ? `${connection.timeout} s` : "none",
       "From client": throughput(connection, "recv_oct"),
       "To client": throughput(connection, "send_oct"),
@@ -103,7 +103,7 @@ export class ConnectionView extends View {
         "div",
         "columns",
         card("Details", details),
-        card("Client", fieldTable(connection.client_properties)),
+        card("Client properties", fieldTable(connection.client_properties)),
       ),
       card(
         "Channels",

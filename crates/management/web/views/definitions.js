@@ -1,4 +1,4 @@
-// Definitions out to a file, and in from one after a dry run.
+// Exports definitions to a file, and imports them after a dry run.
 
 /** @import { ImportReport } from "../api.js" */
 import { post, send } from "../lib/api.js";
@@ -18,7 +18,10 @@ import { button, card, heading, notice } from "../parts/widgets.js";
 export class DefinitionsView extends View {
   /** @type {DryRun | undefined} */
   #dryRun;
-  /** It stays the same if the virtual host is deleted: a file must go where it was tried. */
+  /**
+   * Fixed when the view opens, so that the import has the same target as its dry run even if the
+   * virtual host is deleted in between.
+   */
   #data = {
     target: scope.narrow("definitions"),
     scopeName: scope.get() ? `virtual host “${scope.get()}”` : "the whole cluster",
@@ -34,34 +37,42 @@ export class DefinitionsView extends View {
     const onchange = (/** @type {Event} */ event) =>
       this.#startDryRun(/** @type {HTMLInputElement} */ (event.target));
     return [
-      heading("Definitions", `Of ${scopeName}, in RabbitMQ's format`),
+      heading("Definitions", `Definitions of ${scopeName}, in RabbitMQ's format`),
       h(
         "div",
         "columns",
         card(
-          "Export",
+          "Export definitions",
           h(
             "div",
             "stack padded",
             h(
               "p",
               "",
-              "The file has everything but messages. That of the whole cluster holds the hashes of passwords: keep it safe.",
+              "The file contains everything except messages. A cluster-wide export includes password hashes, so store it securely.",
             ),
             h(
               "div",
               "",
-              actionButton("Download", () => download(target)),
+              actionButton("Download broker definitions", () => download(target)),
             ),
           ),
         ),
         card(
-          "Import",
+          "Import definitions",
           h(
             "div",
             "stack padded",
-            h("p", "", "A dry run comes first. Nothing changes until you confirm it."),
-            input("File", "file", { type: "file", accept: ".json,application/json", onchange }),
+            h(
+              "p",
+              "",
+              "The file is first checked in a dry run. Nothing changes until you confirm the import.",
+            ),
+            input("Definitions file", "file", {
+              type: "file",
+              accept: ".json,application/json",
+              onchange,
+            }),
           ),
         ),
       ),
@@ -73,7 +84,7 @@ export class DefinitionsView extends View {
   async #startDryRun(chooser) {
     const file = chooser.files?.[0];
     if (!file) return;
-    // The same file can be chosen again once it is mended.
+    // Reset the input, so that the same file can be selected again after it is fixed.
     chooser.value = "";
     /** @type {DryRun} */
     const dryRun = { file };
@@ -90,12 +101,16 @@ export class DefinitionsView extends View {
   /** @param {DryRun} dryRun */
   #outcome({ file, report, errorMessage }) {
     if (errorMessage) return notice("bad", `“${file.name}” cannot be imported`, errorMessage);
-    if (!report) return notice("accent", `Trying “${file.name}”…`);
+    if (!report) return notice("accent", `Checking “${file.name}”…`);
     const confirm = () =>
       openDialog({
         title: `Import “${file.name}” into ${this.#data.scopeName}?`,
         verb: "Import",
-        body: h("p", "", "Users, permissions and policies that exist become what the file says."),
+        body: h(
+          "p",
+          "",
+          "Existing users, permissions and policies will be overwritten by those in the file.",
+        ),
         act: async () => {
           await send("POST", this.#data.target, file);
           this.#dryRun = undefined;
@@ -114,21 +129,21 @@ export class DefinitionsView extends View {
 function reportTables(report) {
   const kinds = Object.keys(report.creates).filter((kind) => report[kind] || report.changes[kind]);
   return [
-    table(kinds, "The file defines nothing.", [
-      { title: "Kind", cell: (kind) => kind.replace("_", " ") },
+    table(kinds, "The file contains no definitions.", [
+      { title: "Type", cell: (kind) => kind.replace("_", " ") },
       { title: "In the file", count: (kind) => Number(report[kind]) },
       { title: "New", count: (kind) => report.creates[kind] },
       { title: "Changed", count: (kind) => report.changes[kind] },
     ]),
     report.changed_users.length > 0 &&
       table(report.changed_users, "", [
-        { title: "User that changes", cell: ({ name }) => name },
-        { title: "In", cell: ({ changes }) => changes.join(" and ") },
+        { title: "Changed user", cell: ({ name }) => name },
+        { title: "Changes", cell: ({ changes }) => changes.join(" and ") },
       ]),
     report.without_effect.length > 0 &&
       table(report.without_effect, "", [
         { title: "Object", cell: ({ object }) => object },
-        { title: "Without effect", cell: ({ what }) => what },
+        { title: "Has no effect", cell: ({ what }) => what },
       ]),
   ];
 }
@@ -138,7 +153,7 @@ async function download(target) {
   const href = URL.createObjectURL(await (await send("GET", target)).blob());
   const name = `${session.cluster_name}-${new Date().toISOString().slice(0, 10)}.json`;
   h("a", { href, download: name }).click();
-  // Some browsers read the file only after they have asked where to save it.
+  // Some browsers read the blob only after the user has chosen where to save it.
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
   return `Exported as ${name}.`;
 }

@@ -1,4 +1,4 @@
-// Exchanges: their list, and one of them.
+// The exchange list, the exchange detail view and the dialog that declares an exchange.
 
 /** @import { Binding, QueueOrExchange, Page, AllowedNames } from "../api.js" */
 import { get, path, put, search } from "../lib/api.js";
@@ -61,7 +61,14 @@ export class ExchangesView extends View {
   }
 }
 
-/** @typedef {{exchange: QueueOrExchange, from: Page<Binding>, to: Page<Binding>, allowed: AllowedNames, missing: string[]}} Data */
+/**
+ * @typedef {object} Data
+ * @property {QueueOrExchange} exchange
+ * @property {Page<Binding>} from
+ * @property {Page<Binding>} to
+ * @property {AllowedNames} allowed
+ * @property {string[]} missing
+ */
 
 /** @extends {View<Data>} */
 export class ExchangeView extends View {
@@ -86,7 +93,7 @@ export class ExchangeView extends View {
   render({ exchange, from, to, allowed, missing }) {
     const [vhost, name] = this.names;
     const href = address("topology") + search({ vhost, exchange: name });
-    const consequence = `Its bindings (${number(from.total_count + to.total_count)}) go with it. Queues stay.`;
+    const consequence = `Its bindings (${number(from.total_count + to.total_count)}) will also be deleted. Queues are not affected.`;
     const { message_stats: stats, effective_policy_definition: byPolicy } = exchange;
     return [
       heading(
@@ -108,25 +115,29 @@ export class ExchangeView extends View {
       missing.length > 0 &&
         notice(
           "warn",
-          `Its alternate exchange “${missing[0]}” does not exist`,
-          "Messages that match no binding reach no queue until it is declared.",
+          `Alternate exchange “${missing[0]}” does not exist`,
+          "Messages that match no binding are unroutable until the alternate exchange is declared.",
         ),
       card(
         "Details",
         facts({
-          "In a second": number(rate(stats, "publish_in")),
-          "Out a second": number(rate(stats, "publish_out")),
+          "Message rate in": `${number(rate(stats, "publish_in"))} per second`,
+          "Message rate out": `${number(rate(stats, "publish_out"))} per second`,
           Arguments: Object.keys(exchange.arguments).length > 0 && pairs(exchange.arguments),
-          "By policy": !!byPolicy && Object.keys(byPolicy).length > 0 && pairs(byPolicy),
+          "Effective policy definition":
+            !!byPolicy && Object.keys(byPolicy).length > 0 && pairs(byPolicy),
         }),
       ),
-      this.#from.card("Routes to", from, allowed),
-      this.#to.card("Receives from", to, allowed),
+      this.#from.card("Bindings from this exchange", from, allowed),
+      this.#to.card("Bindings to this exchange", to, allowed),
     ];
   }
 }
 
-/** @param {QueueOrExchange} exchange An argument wins over a policy. */
+/**
+ * Returns the name of the alternate exchange. An argument takes precedence over a policy.
+ * @param {QueueOrExchange} exchange
+ */
 function alternate({ arguments: provided, effective_policy_definition: byPolicy }) {
   const name = provided["alternate-exchange"] ?? byPolicy?.["alternate-exchange"];
   return typeof name === "string" ? name : undefined;
@@ -134,7 +145,7 @@ function alternate({ arguments: provided, effective_policy_definition: byPolicy 
 
 function declare() {
   openDialog({
-    title: "Add an exchange",
+    title: "Add a new exchange",
     verb: "Add",
     body: [
       nameField(),
@@ -143,7 +154,7 @@ function declare() {
         "div",
         "beside",
         checkbox("Durable", "durable", true),
-        checkbox("Auto-delete", "auto_delete"),
+        checkbox("Auto delete", "auto_delete"),
         checkbox("Internal", "internal"),
       ),
       pairsField("Arguments", "arguments", ARGUMENTS),

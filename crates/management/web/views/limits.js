@@ -1,4 +1,4 @@
-// Limits of virtual hosts and of users.
+// Lists, sets and removes virtual host limits and user limits.
 
 /** @import { Limits, Page } from "../api.js" */
 import { path, put } from "../lib/api.js";
@@ -53,7 +53,10 @@ export class LimitsView extends View {
       );
     });
     return [
-      heading("Limits", "A limit refuses the next one too many. It closes and deletes nothing."),
+      heading(
+        "Limits",
+        "A limit refuses new connections, channels or queues. Existing ones are not closed or deleted.",
+      ),
       cards,
     ];
   }
@@ -74,7 +77,7 @@ function limits({ route, owner }, all) {
         destroyButton(
           "Remove",
           `${name} of “${of}”`,
-          "Any number is then allowed.",
+          "The number will be unlimited.",
           () => path`${route}/${of}/${name}`,
         ),
       end: true,

@@ -1,4 +1,4 @@
-// The log of the node that serves the page, as it is written.
+// Follows the log of the node that serves the UI.
 
 /** @import { Log } from "../api.js" */
 import { get } from "../lib/api.js";
@@ -21,8 +21,8 @@ export class LogView extends View {
   async load() {
     const before = this.#log;
     if (before && this.#isPaused) return before;
-    // The last known line is asked for again. Another text there means another process: the node
-    // has restarted, or a load balancer has chosen another.
+    // Request the last known line again. If its text differs, the log belongs to another process:
+    // the node restarted, or a load balancer picked a different node.
     if (before?.lines.length) {
       /** @type {Log} */
       const more = await get("log", { since: before.next - 1, limit: LINES_MAX });
@@ -54,8 +54,8 @@ export class LogView extends View {
           "",
           h("input", {
             type: "search",
-            placeholder: "Find lines",
-            "aria-label": "Find lines",
+            placeholder: "Filter lines",
+            "aria-label": "Filter lines",
             value: part,
             oninput,
           }),

@@ -1,4 +1,4 @@
-// The first view: troubles, traffic, nodes and the busiest queues.
+// The overview: problems, message rates, nodes and the busiest queues.
 
 /** @import { History, Member, Ring, Totals } from "../api.js" */
 /** @import { ClusterHealth } from "../parts/problems.js" */
@@ -26,7 +26,7 @@ export class OverviewView extends View {
       has("monitoring") ? get("ring") : undefined,
       Promise.all(CHECKS.map(failureOf)),
     ]);
-    // A node without a majority refuses this, and its troubles must show all the same.
+    // A node without a quorum rejects this request, and the overview must still show its problems.
     const totals = vhost && (checks[0] ? {} : await get(path`vhosts/${vhost}`));
     const cluster = nodes.some((/** @type {Member} */ node) => !node.running)
       ? await get("cluster")
@@ -40,11 +40,11 @@ export class OverviewView extends View {
     const kinds = ["queue", "exchange", "connection", "channel", "consumer"];
     const counts = kinds.map((kind) => badge(pluralize(overview.object_totals[`${kind}s`], kind)));
     const about = `Cluster ${session.cluster_name} · Warren ${overview.product_version}`;
-    // Queues that nobody serves count as empty, and a sum without them would look like a loss.
+    // Queues without a leader count as empty. Hide the totals, or they would suggest message loss.
     const isPartial = !!data.checks[0] || leaderlessCount(data.ring) > 0;
     const sums = totals ?? { ...overview.queue_totals, message_stats: overview.message_stats };
     return [
-      heading("Overview", about, totals ? badge(`Messages of ${scope.get()}`) : counts),
+      heading("Overview", about, totals ? badge(`Messages in ${scope.get()}`) : counts),
       h("div", "stack", problems(data)),
       traffic(isPartial ? {} : sums, history),
       nodes.length > 0 &&
@@ -71,12 +71,13 @@ async function failureOf(check) {
 
 /** @param {Member} node @param {ClusterHealth} health */
 function nodeCard(node, { overview: { listeners = [] }, history, ring }) {
-  if (!node.running) return card(node.name, empty("It does not answer."), state("down"));
+  if (!node.running)
+    return card(node.name, empty("Node not running or unreachable."), state("down"));
   const links = node.cluster_links.map(({ name }) => name).sort();
   const load = history.loads[node.name];
   const used = load?.processors_used;
   const body = facts({
-    Load: gauge(
+    CPU: gauge(
       `${number(used && (100 * used) / node.processors)}% of ${pluralize(node.processors, "core")}`,
       used ?? 0,
       node.processors,
@@ -86,7 +87,7 @@ function nodeCard(node, { overview: { listeners = [] }, history, ring }) {
       node.mem_used,
       node.mem_limit,
     ),
-    Disk: `${bytes(node.disk_free)} free`,
+    "Disk space": `${bytes(node.disk_free)} free`,
     Clients: pluralize(node.connections, "connection"),
     Ports: h(
       "span",
@@ -107,7 +108,7 @@ function nodeCard(node, { overview: { listeners = [] }, history, ring }) {
   return card(node.name, body, state(condition(node, ring)));
 }
 
-/** @param {Member} node It runs. @param {Ring | undefined} ring */
+/** @param {Member} node Must be running. @param {Ring | undefined} ring */
 function condition(node, ring) {
   if (node.mem_alarm || node.disk_free_alarm) return "alarm";
   if (!node.serves_clients) return "not serving";
@@ -127,13 +128,13 @@ function gauge(text, value, max) {
 
 /** @param {History} history */
 function busiest(history) {
-  return table(history.busiest, "No queue held or passed a message at the last sample.", [
+  return table(history.busiest, "No queue had messages or traffic in the last sample.", [
     { title: "Queue", cell: (q) => link("queues", q.vhost, q.name) },
     vhostColumn(),
     { title: "Ready", count: (q) => q.ready },
     { title: "Unacked", count: (q) => q.unacked, wide: true },
     { title: "Consumers", count: (q) => q.consumers, wide: true },
-    { title: "In/s", count: (q) => q.publish },
-    { title: "Out/s", count: (q) => q.deliver },
+    { title: "Incoming/s", count: (q) => q.publish },
+    { title: "Deliver/s", count: (q) => q.deliver },
   ]);
 }

@@ -1,4 +1,4 @@
-// Permissions and topic permissions: of all, of a virtual host, or of one user.
+// Permissions and topic permissions, for the whole cluster, one virtual host or one user.
 
 /** @import { Page, Permission } from "../api.js" */
 import { path, put } from "../lib/api.js";
@@ -11,8 +11,8 @@ import { Listing } from "../parts/listing.js";
 import { button, card, code, heading } from "../parts/widgets.js";
 
 const KINDS = [
-  { route: "permissions", title: "Queues and exchanges", isTopic: false },
-  { route: "topic-permissions", title: "Routing keys of topic exchanges", isTopic: true },
+  { route: "permissions", title: "Current permissions", isTopic: false },
+  { route: "topic-permissions", title: "Current topic permissions", isTopic: true },
 ];
 /** @typedef {(typeof KINDS)[number]} Kind */
 
@@ -37,9 +37,9 @@ export class PermissionsView extends View {
         { title: "Virtual host", cell: (p) => p.vhost, sort: "vhost" },
         kind.isTopic
           ? { title: "Exchange", cell: (p) => p.exchange }
-          : { title: "Configure", cell: (p) => code(p.configure ?? "") },
-        { title: "Write", cell: (p) => code(p.write) },
-        { title: "Read", cell: (p) => code(p.read) },
+          : { title: "Configure regexp", cell: (p) => code(p.configure ?? "") },
+        { title: "Write regexp", cell: (p) => code(p.write) },
+        { title: "Read regexp", cell: (p) => code(p.read) },
         {
           title: "",
           cell: (p) => [button("Edit", () => edit(kind, p)), removeButton(kind, p)],
@@ -56,7 +56,7 @@ export class PermissionsView extends View {
     return [
       heading(
         user ? `Permissions of ${user}` : "Permissions",
-        "Regular expressions. An empty one allows nothing.",
+        "Each permission is a regular expression. An empty expression grants no access.",
       ),
       cards,
     ];
@@ -66,8 +66,8 @@ export class PermissionsView extends View {
 /** @param {Kind} kind @param {Permission} permission */
 function removeButton({ route, isTopic }, { user, vhost, exchange = "" }) {
   const consequence = isTopic
-    ? `The user may then use every routing key with “${exchange}”.`
-    : "The user can then do nothing in this virtual host.";
+    ? `The user will be able to use any routing key with “${exchange}”.`
+    : "The user will lose all access to this virtual host.";
   const target = () => path`${route}/${vhost}/${user}` + (isTopic ? path`/${exchange}` : "");
   return destroyButton(
     "Remove",
@@ -92,9 +92,9 @@ function edit({ route, isTopic }, provided) {
       ),
       isTopic
         ? input("Exchange", "exchange", { ...fixed, value: provided.exchange })
-        : input("Configure", "configure", { value: provided.configure ?? ".*" }),
-      input("Write", "write", { value: provided.write ?? ".*" }),
-      input("Read", "read", { value: provided.read ?? ".*" }),
+        : input("Configure regexp", "configure", { value: provided.configure ?? ".*" }),
+      input("Write regexp", "write", { value: provided.write ?? ".*" }),
+      input("Read regexp", "read", { value: provided.read ?? ".*" }),
     ],
     act: ({ user, vhost, ...patterns }) => put(path`${route}/${vhost}/${user}`, patterns),
   });

@@ -1,4 +1,4 @@
-// Policies and operator policies, with the objects that a pattern matches before it is saved.
+// Policies and operator policies. The edit dialog previews the objects that a pattern matches.
 
 /** @import { Page, Policy, Preview } from "../api.js" */
 import { get, path, put } from "../lib/api.js";
@@ -24,7 +24,7 @@ const LIMIT_KEYS = [
 const KINDS = [
   {
     route: "policies",
-    title: "Policies",
+    title: "User policies",
     noun: "policy",
     tag: "policymaker",
     keys: [...LIMIT_KEYS, "dead-letter-exchange", "dead-letter-routing-key", "alternate-exchange"],
@@ -60,7 +60,7 @@ export class PoliciesView extends View {
         { title: "Name", cell: (p) => p.name, sort: "name" },
         vhostColumn(),
         { title: "Pattern", cell: (p) => code(p.pattern) },
-        { title: "Applies to", cell: (p) => p["apply-to"], wide: true },
+        { title: "Apply to", cell: (p) => p["apply-to"], wide: true },
         { title: "Definition", cell: (p) => pairs(p.definition) },
         { title: "Priority", count: (p) => p.priority, sort: "priority", wide: true },
         allowed && {
@@ -79,7 +79,7 @@ export class PoliciesView extends View {
     return [
       heading(
         "Policies",
-        "The matching policy with the greatest priority applies. An operator policy bounds it.",
+        "The matching policy with the highest priority applies. An operator policy caps its values.",
       ),
       cards,
     ];
@@ -88,7 +88,8 @@ export class PoliciesView extends View {
 
 /** @param {Kind} kind @param {Policy} policy */
 function deleteButton({ route, noun }, { vhost, name }) {
-  const consequence = "Its rules end at once, and the next one that matches applies.";
+  const consequence =
+    "Its settings stop applying immediately, and the next matching policy takes effect.";
   return destroyButton(
     "Delete",
     `${noun} “${name}” in ${vhost}`,
@@ -108,7 +109,7 @@ function edit({ route, noun, keys }, policy) {
       h(
         "div",
         "beside",
-        select("Applies to", "apply-to", APPLY_TO, policy?.["apply-to"]),
+        select("Apply to", "apply-to", APPLY_TO, policy?.["apply-to"]),
         input("Priority", "priority", {
           type: "number",
           required: true,
@@ -138,14 +139,16 @@ function edit({ route, noun, keys }, policy) {
 function matches({ matched, outranked, complete, items }) {
   const named = items.map(({ name, kind, outranked_by: winner }) => {
     const label = kind === "exchange" ? `exchange ${name}` : name;
-    return winner ? badge(`${label}: “${winner}” wins`, "warn") : badge(label, "accent");
+    return winner
+      ? badge(`${label}: “${winner}” takes precedence`, "warn")
+      : badge(label, "accent");
   });
   return [
     h(
       "p",
       "",
       h("strong", "", `Matches ${complete ? "" : "at least "}${pluralize(matched, "name")}`),
-      outranked > 0 && `; another policy wins for ${number(outranked)}`,
+      outranked > 0 && `; another policy takes precedence for ${number(outranked)}`,
     ),
     h("div", "row", named, matched > items.length && `and ${number(matched - items.length)} more`),
   ];

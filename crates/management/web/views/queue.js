@@ -1,4 +1,4 @@
-// One queue: its traffic, rules, replicas, messages, consumers and bindings.
+// The queue detail view: message rates, settings, replicas, messages, consumers and bindings.
 
 /** @import { Binding, History, Page, AllowedNames, Queue, Replicas } from "../api.js" */
 import { get, path } from "../lib/api.js";
@@ -68,7 +68,8 @@ export class QueueView extends View {
       queue.members && get(path`queues/quorum/${vhost}/${name}/status`),
       missingExchanges(vhost, [deadLetterSetting(queue, "exchange")]),
     ]);
-    // Their card goes, and must not come back with the messages of before.
+    // The parked messages card is now hidden. Clear it, so that it cannot reappear with stale
+    // messages.
     if (!queue.messages_parked) this.#parked.clear();
     return { queue, history, bindings, allowed, replicas, missing };
   }
@@ -88,7 +89,7 @@ export class QueueView extends View {
         notice(
           "warn",
           "The queue is paused",
-          "It takes messages and delivers none until it is resumed.",
+          "It accepts messages but does not deliver any until it is resumed.",
         ),
       traffic(queue, history),
       h(
@@ -111,8 +112,8 @@ export class QueueView extends View {
 /** @param {Queue} queue */
 function unreadableCard({ exclusive }) {
   const why = exclusive
-    ? "Only the connection that has declared an exclusive queue may read or change it."
-    : "Looking, moving and purging take the permission to read this queue.";
+    ? "Only the connection that declared an exclusive queue can read or change it."
+    : "Browsing, moving and purging messages require read permission on this queue.";
   return card("Messages", empty(why));
 }
 
@@ -121,11 +122,11 @@ function details(queue, missing) {
   const ifAny = (/** @type {number | undefined} */ count) => !!count && number(count);
   const rated = (/** @type {string} */ name) => {
     const perSecond = rate(queue.message_stats, name);
-    return perSecond > 0 && `${number(perSecond)} a second`;
+    return perSecond > 0 && `${number(perSecond)} per second`;
   };
   return facts({
     "Oldest message": queue.oldest_message_age_ms ? duration(queue.oldest_message_age_ms) : "–",
-    Size: bytes(queue.message_bytes),
+    "Message body bytes": bytes(queue.message_bytes),
     Consumers: number(queue.consumers),
     Acknowledged: rated("ack"),
     Redelivered: rated("redeliver"),
@@ -135,7 +136,8 @@ function details(queue, missing) {
     Parked: ifAny(queue.messages_parked),
     "Dead-lettering": ifAny(queue.messages_dead_lettering),
     "Dead letters": deadLetters(queue, missing),
-    // A rule shows only the value that won, while a declaration has to repeat them all.
+    // Effective settings show only the winning values, but a redeclaration must repeat every
+    // argument.
     Arguments: Object.keys(queue.arguments).length > 0 && pairs(queue.arguments),
   });
 }
@@ -143,8 +145,11 @@ function details(queue, missing) {
 /** @param {Queue} queue @param {Replicas} [status] */
 function replicasCard(queue, status) {
   if (!status)
-    return card("Replicas", empty(`None: it lives in the memory of ${queue.node ?? "one node"}.`));
-  const body = table(status.replicas, "None are placed yet.", [
+    return card(
+      "Replicas",
+      empty(`Not replicated: the queue is kept in memory on ${queue.node ?? "one node"}.`),
+    );
+  const body = table(status.replicas, "No replicas have been placed yet.", [
     { title: "Node", cell: (replica) => replica.node },
     { title: "Role", cell: (replica) => state(replica.state) },
     { title: "Entries behind", count: (replica) => status.lags[replica.node] },

@@ -1,4 +1,4 @@
-// The list of queues, and declaring one.
+// The queue list and the dialog that declares a queue.
 
 /** @import { Page, Queue } from "../api.js" */
 import { path, put } from "../lib/api.js";
@@ -65,12 +65,12 @@ export class QueuesView extends View {
         },
         { title: "Consumers", count: (q) => q.consumers, sort: "consumers", wide: true },
         {
-          title: "In/s",
+          title: "Incoming/s",
           count: (q) => knownRate(q, "publish"),
           sort: "message_stats.publish_details.rate",
         },
         {
-          title: "Out/s",
+          title: "Deliver/s",
           count: (q) => knownRate(q, "deliver_get"),
           sort: "message_stats.deliver_get_details.rate",
         },
@@ -80,9 +80,9 @@ export class QueuesView extends View {
 }
 
 function declare() {
-  const types = [["", "The virtual host's default"], "classic", "quorum"];
+  const types = [["", "Default for virtual host"], "classic", "quorum"];
   openDialog({
-    title: "Add a queue",
+    title: "Add a new queue",
     verb: "Add",
     body: [
       nameField(),
@@ -91,7 +91,7 @@ function declare() {
         "div",
         "beside",
         checkbox("Durable and replicated", "durable", true),
-        checkbox("Auto-delete", "auto_delete"),
+        checkbox("Auto delete", "auto_delete"),
       ),
       pairsField("Arguments", "arguments", ARGUMENTS),
     ],

@@ -1,4 +1,5 @@
-// The ring: the shards' leaders, the moves under way, and those that a loss or return would cause.
+// The ring view: shard leaders, moves in progress, and a simulation of the moves that the loss or
+// return of a node would cause.
 
 /** @import { Move, Placement, Ring, WhatIf } from "../api.js" */
 /** @import { Scene } from "../parts/ring-picture.js" */
@@ -42,14 +43,17 @@ export class RingView extends View {
         ? [number(moves.length), `of ${now.length} would change`]
         : [number(now.length), "shards"],
     };
-    const legend = `The wide band is the leader, the thin ones are its followers. A dot marks ${whatIf ? "today's leader" : "a move"}.`;
+    const legend = `The wide band is the leader and the thin bands are its followers. A dot marks ${whatIf ? "the current leader" : "a move"}.`;
     return [
-      heading("Ring", "Every durable queue lives in a shard, whose leader serves it."),
+      heading(
+        "Ring",
+        "Each durable queue belongs to a shard and is served by that shard's leader.",
+      ),
       leaderlessCount(ring) > 0 && leaderlessNotice(leaderlessCount(ring)),
       h(
         "div",
         "columns top",
-        card(whatIf ? `After the ${whatIf.event} of ${whatIf.node}` : "Now", [
+        card(whatIf ? `After the ${whatIf.event} of ${whatIf.node}` : "Current placement", [
           ringPicture(scene),
           h("footer", "muted", legend),
         ]),
@@ -58,7 +62,7 @@ export class RingView extends View {
           "stack",
           card("Nodes", this.#nodes(members, now, scene)),
           whatIf && impactNotice(whatIf),
-          card(whatIf ? "Would move" : "Moving", movesTable(moves)),
+          card(whatIf ? "Expected moves" : "Moves in progress", movesTable(moves)),
         ),
       ),
     ];
@@ -74,7 +78,7 @@ export class RingView extends View {
         cell: ({ name, up }) =>
           h("span", "row", h("span", `state ${tone(name)}`, name), !up && badge("down", "bad")),
       },
-      { title: "Leads", cell: ({ name }) => [...led(name)].join(" → "), end: true },
+      { title: "Leaders", cell: ({ name }) => [...led(name)].join(" → "), end: true },
       {
         title: "Replicas",
         count: ({ name }) => now.filter((p) => p.replicas?.includes(name)).length,
@@ -84,8 +88,8 @@ export class RingView extends View {
         title: "",
         cell: ({ name, up }) =>
           name === this.query.get("if")
-            ? button("Back to now", () => this.setQuery({ if: "" }))
-            : button(up ? "If it is lost" : "If it returns", () => this.setQuery({ if: name })),
+            ? button("End simulation", () => this.setQuery({ if: "" }))
+            : button(up ? "Simulate loss" : "Simulate return", () => this.setQuery({ if: name })),
         end: true,
       },
     ]);
@@ -106,29 +110,36 @@ function movesOf(now, { leaders }) {
 /** @param {WhatIf} whatIf */
 function impactNotice({ event, leaders, cluster_has_majority, queues_lost, connections_lost }) {
   if (!cluster_has_majority)
-    return notice("bad", "The cluster would stand still", "No majority of its nodes would be up.");
+    return notice(
+      "bad",
+      "The cluster would be unavailable",
+      "It would not have a majority of its nodes running.",
+    );
   const lost = leaders.filter((leader) => !leader).length;
   const cost =
     event === "return"
-      ? "The node takes its shards back as it catches up."
-      : `${pluralize(connections_lost, "connection")} would break, and ${pluralize(queues_lost, "queue")} in its memory would be lost.`;
-  if (lost) return notice("bad", `${pluralize(lost, "shard")} would have no majority`, cost);
-  return notice(queues_lost ? "warn" : "good", "Every durable queue would be served", cost);
+      ? "Shards move back to the node as it catches up."
+      : `${pluralize(connections_lost, "connection")} would be closed, and ${pluralize(queues_lost, "queue")} in its memory would be lost.`;
+  if (lost) return notice("bad", `${pluralize(lost, "shard")} would have no quorum`, cost);
+  return notice(queues_lost ? "warn" : "good", "All durable queues would be available", cost);
 }
 
 /** @param {Move[]} moves */
 function movesTable(moves) {
   const alike = Map.groupBy(moves, ({ what, from, to }) => JSON.stringify([what, from, to]));
-  const none = (/** @type {Move} */ { what }) => (what === "leadership" ? "nobody" : "–");
-  return table([...alike.values()], "Nothing.", [
-    { title: "What", cell: ([move]) => kindOf(move) },
+  const none = (/** @type {Move} */ { what }) => (what === "leadership" ? "none" : "–");
+  return table([...alike.values()], "No moves.", [
+    { title: "Type", cell: ([move]) => kindOf(move) },
     { title: "From", cell: ([move]) => move.from ?? none(move) },
     { title: "To", cell: ([move]) => move.to ?? none(move) },
     { title: "Shards", cell: (all) => all.map(({ shard }) => shard).join(", ") },
   ]);
 }
 
-/** @param {Move} move A replica's arrival and its departure are moves of their own. */
+/**
+ * Labels a move. Adding a replica and removing one are separate moves.
+ * @param {Move} move
+ */
 function kindOf({ what, to }) {
   return what === "replica" ? `${to ? "new" : "old"} replica` : what;
 }

@@ -1,4 +1,4 @@
-// The topology of a virtual host, and the way that a message would take through it.
+// The topology graph of a virtual host, with a trace of how a message would be routed.
 
 /** @import { Explanation, Topology } from "../api.js" */
 import { get, path } from "../lib/api.js";
@@ -16,7 +16,13 @@ import { picture } from "../topology/picture.js";
 
 const BINDING_ROWS_MAX = 15;
 
-/** @typedef {{vhost: string, topology: Topology, trace: Explanation | undefined, missing: string[]}} Data */
+/**
+ * @typedef {object} Data
+ * @property {string} vhost
+ * @property {Topology} topology
+ * @property {Explanation | undefined} trace
+ * @property {string[]} missing
+ */
 
 /** @extends {View<Data>} */
 export class TopologyView extends View {
@@ -24,14 +30,15 @@ export class TopologyView extends View {
   #unfolded = new Set();
 
   connectedCallback() {
-    // Whoever gets the link has another scope, and maybe another first virtual host.
+    // Put the virtual host in the URL: another user who opens the link may have a different
+    // selection or default.
     this.updateUrl({ vhost: this.query.get("vhost") || (scope.get() ?? vhosts()[0] ?? "") });
     super.connectedCallback();
   }
 
   async load() {
     const vhost = this.query.get("vhost");
-    if (!vhost) throw new Error("You have permissions in no virtual host.");
+    if (!vhost) throw new Error("You have no access to any virtual host.");
     const [topology, trace] = await Promise.all([
       get(path`topology/${vhost}`, { name: this.query.get("name") }),
       this.#trace(vhost).catch((error) => ({
@@ -72,7 +79,7 @@ export class TopologyView extends View {
       ),
       this.#picture(data),
       !!trace?.steps.length &&
-        card("Why", bindingResults(vhost, trace, this.query.get("name") ?? "")),
+        card("Binding matches", bindingResults(vhost, trace, this.query.get("name") ?? "")),
     ];
   }
 
@@ -99,7 +106,7 @@ export class TopologyView extends View {
         "Headers",
         h(
           "textarea",
-          { rows: 1, placeholder: "name = value, one a line", spellcheck: "false", oninput },
+          { rows: 1, placeholder: "name = value, one per line", spellcheck: "false", oninput },
           value,
         ),
       ),
@@ -127,7 +134,7 @@ export class TopologyView extends View {
     const drawn = graph.boxes.size > 0 && picture([...graph.boxes.values()], options);
     const isCut = drawn && Number(drawn.getAttribute("width")) > this.clientWidth;
     const quiet = topology.exchange_count - topology.exchanges.length;
-    const label = "Find names and keys";
+    const label = "Filter by name or key";
     return h(
       "section",
       "card",
@@ -144,49 +151,53 @@ export class TopologyView extends View {
           "span",
           "muted",
           `${number(graph.bindings)} of ${pluralize(topology.binding_count, "binding")} shown`,
-          quiet > 0 && `; ${pluralize(quiet, "quieter exchange")} left out`,
+          quiet > 0 && `; ${pluralize(quiet, "less active exchange")} hidden`,
         ),
         isCut && badge("Scroll sideways for the rest →", "accent"),
       ),
-      drawn ? h("div", "scrolls", drawn) : empty("Nothing to draw."),
+      drawn ? h("div", "scrolls", drawn) : empty("No bindings to show."),
       h(
         "footer",
         "muted",
-        "Width is traffic, estimated from the rates at both ends. The default exchange and unbound queues are left out.",
+        "Line width shows traffic, estimated from the rates at both ends. The default exchange and unbound queues are not shown.",
       ),
     );
   }
 }
 
-/** @param {Topology} topology Its alternate exchanges that are either left out or not there. */
+/**
+ * Returns the alternate exchanges that the response omits. They are either hidden or do not exist.
+ * @param {Topology} topology
+ */
 function unlisted({ exchanges }) {
   const listed = new Set(exchanges.map(({ name }) => name));
   return exchanges.flatMap(({ alternate }) => alternate ?? []).filter((name) => !listed.has(name));
 }
 
 /**
- * The node reads whole numbers and truth values, and takes all else for a string.
+ * Formats a header for the trace API, which parses integers and booleans and treats any other text
+ * as a string. Throws if that would change the value's type.
  * @param {[string, unknown]} header
  */
 function traceable([name, value]) {
   const text = plain(value);
   if ((typeof value === "string") === /^([+-]?\d+|true|false)$/.test(text))
-    throw new Error(`A trace cannot give “${name}” the value ${JSON.stringify(value)}.`);
+    throw new Error(`Cannot trace header “${name}” with the value ${JSON.stringify(value)}.`);
   return `${name}=${text}`;
 }
 
 /** @param {Explanation} trace */
 function outcome({ failure, error, unroutable, queues }) {
-  if (failure) return notice("warn", "It cannot be traced", failure);
-  if (error) return notice("bad", "It would be refused", error);
-  if (!queues.length) return notice("warn", "It would reach no queue", unroutable);
+  if (failure) return notice("warn", "Failed to trace the message", failure);
+  if (error) return notice("bad", "The message would be refused", error);
+  if (!queues.length) return notice("warn", "The message would be unroutable", unroutable);
   const names = queues
     .slice(0, 8)
     .map(({ name }) => name)
     .join(", ");
   return notice(
     "good",
-    `It would reach ${pluralize(queues.length, "queue")}`,
+    `The message would reach ${pluralize(queues.length, "queue")}`,
     queues.length > 8 ? `${names}, …` : names,
   );
 }
@@ -213,13 +224,13 @@ function bindingResults(vhost, { steps }, part) {
         title: "Matches",
         cell: (b) => h("span", b.matched ? "state good" : "state", b.matched ? "yes" : "no"),
       },
-      { title: "Because", cell: (b) => b.why },
+      { title: "Reason", cell: (b) => b.why },
     ]),
     all.length > rows.length &&
       h(
         "footer",
         "muted",
-        `${pluralize(all.length - rows.length, "more binding")}: find them by name or key above.`,
+        `${pluralize(all.length - rows.length, "more binding")}: filter by name or key above.`,
       ),
   ];
 }

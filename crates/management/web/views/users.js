@@ -1,4 +1,4 @@
-// Users, their tags and their passwords.
+// Lists and edits users, their tags and their passwords.
 
 /** @import { Page, User } from "../api.js" */
 import { get, path, put, search } from "../lib/api.js";
@@ -12,10 +12,10 @@ import { ensureNameUnused } from "../parts/unique.js";
 import { badge, button, heading } from "../parts/widgets.js";
 
 const TAGS = {
-  management: "uses this page in its virtual hosts",
-  policymaker: "also makes policies there",
-  monitoring: "also sees nodes and all clients",
-  administrator: "sees everything, and manages users and the cluster",
+  management: "can use this UI for permitted virtual hosts",
+  policymaker: "can also manage policies in them",
+  monitoring: "can also see nodes and all connections",
+  administrator: "can see everything, and manage users and the cluster",
 };
 
 /** @typedef {[Page<User>, Pick<User, "name">[]]} Data The users, and those without permissions. */
@@ -42,7 +42,7 @@ export class UsersView extends View {
           title: "Name",
           cell: ({ name }) => [
             h("a", { href: address("permissions") + search({ user: name }) }, name),
-            lockedOut.has(name) && h("small", "lacking", "No permissions: its clients are refused"),
+            lockedOut.has(name) && h("small", "lacking", "No permissions: connections are refused"),
           ],
           sort: "name",
         },
@@ -55,7 +55,7 @@ export class UsersView extends View {
               user.tags.map((tag) => badge(tag)),
             ),
         },
-        { title: "Password", cell: (user) => (user.password_hash ? "set" : "none"), wide: true },
+        { title: "Has password", cell: (user) => (user.password_hash ? "yes" : "no"), wide: true },
         { title: "", cell: (user) => !user.tags.includes("protected") && actions(user), end: true },
       ]),
     ];
@@ -64,7 +64,8 @@ export class UsersView extends View {
 
 /** @param {User} user */
 function actions(user) {
-  const consequence = "Its permissions and limits go with it, and its connections are closed.";
+  const consequence =
+    "The user's permissions and limits will be deleted, and their connections will be closed.";
   return [
     button("Edit", () => edit(user)),
     destroyButton("Delete", `user “${user.name}”`, consequence, () => path`users/${user.name}`),
@@ -75,14 +76,14 @@ function actions(user) {
 function edit(user) {
   const known = Object.keys(TAGS);
   openDialog({
-    title: user ? "Edit the user" : "Add a user",
+    title: user ? "Update this user" : "Add a user",
     verb: "Save",
     body: [
       nameField(user?.name),
       input("Password", "password", {
         type: "password",
         autocomplete: "new-password",
-        placeholder: user ? "Unchanged" : "None: certificates only",
+        placeholder: user ? "Unchanged" : "No password (certificate login only)",
       }),
       Object.entries(TAGS).map(([tag, description]) =>
         checkbox(`${tag}: ${description}`, tag, user?.tags.includes(tag)),
@@ -95,7 +96,7 @@ function edit(user) {
       const tags = [...known.filter((tag) => form[tag]), ...others];
       if (form.password || !user)
         return put(target, { tags, password: form.password || undefined });
-      // A user that is saved without a password loses the one that it has.
+      // A PUT without a password removes the existing one, so send the current hash back.
       const { password_hash, hashing_algorithm } = await get(target);
       return put(target, password_hash ? { tags, password_hash, hashing_algorithm } : { tags });
     },

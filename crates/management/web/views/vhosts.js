@@ -1,4 +1,4 @@
-// Virtual hosts.
+// Lists, adds, edits and deletes virtual hosts.
 
 /** @import { Page, Vhost } from "../api.js" */
 import { path, put } from "../lib/api.js";
@@ -34,8 +34,8 @@ export class VhostsView extends View {
         { title: "Name", cell: (v) => [v.name, h("small", "", v.description)], sort: "name" },
         { title: "Ready", count: (v) => v.messages_ready, sort: "messages_ready" },
         { title: "Unacked", count: (v) => v.messages_unacknowledged, wide: true },
-        { title: "In/s", count: (v) => rate(v.message_stats, "publish"), wide: true },
-        { title: "Out/s", count: (v) => rate(v.message_stats, "deliver_get"), wide: true },
+        { title: "Publish/s", count: (v) => rate(v.message_stats, "publish"), wide: true },
+        { title: "Deliver/s", count: (v) => rate(v.message_stats, "deliver_get"), wide: true },
         allowed && {
           title: "",
           cell: (v) => [button("Edit", () => edit(v)), deleteButton(v)],
@@ -49,14 +49,14 @@ export class VhostsView extends View {
 /** @param {Vhost} vhost */
 function deleteButton({ name, messages, protected_from_deletion }) {
   if (protected_from_deletion) return badge("protected");
-  const consequence = `All its queues, messages (${number(messages)}), exchanges, policies and permissions are lost for good.`;
+  const consequence = `All its queues, messages (${number(messages)}), exchanges, policies and permissions will be permanently deleted.`;
   return destroyButton("Delete", `virtual host “${name}”`, consequence, () => path`vhosts/${name}`);
 }
 
 /** @param {Vhost} [vhost] */
 function edit(vhost) {
   openDialog({
-    title: vhost ? "Edit the virtual host" : "Add a virtual host",
+    title: vhost ? "Update this virtual host" : "Add a new virtual host",
     verb: "Save",
     body: [
       nameField(vhost?.name),
