@@ -1,5 +1,6 @@
 # syntax=docker/dockerfile:1
-# From the repository's root: docker build -f cluster-config/container/Dockerfile -t warren .
+# Build from the repository root:
+#   docker build -f cluster-config/container/Dockerfile -t warren .
 FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends g++ libclang-dev && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
@@ -15,7 +16,7 @@ COPY --from=build /out/warren /out/warrenctl /usr/bin/
 USER 10001:10001
 WORKDIR /var/lib/warren
 VOLUME /var/lib/warren
-# AMQP, HTTP, links between nodes.
+# AMQP, HTTP and peer links.
 EXPOSE 5672 15672 7671/udp
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/bin/warren"]

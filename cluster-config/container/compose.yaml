@@ -1,9 +1,10 @@
-# Three nodes on one machine, each in a container. From the repository's root:
+# A three-node cluster on one machine, one container per node. Run from the repository root:
 #   cluster-config/make-certificates cluster-config/container/certificates node1 node2 node3
-#   chmod 644 cluster-config/container/certificates/node*.key     # the containers' user reads them
+#   chmod 644 cluster-config/container/certificates/node*.key  # readable by the container user
 #   docker compose -f cluster-config/container/compose.yaml up --build
-# guest may log in from within a container only: make a user first.
-#   docker compose -f cluster-config/container/compose.yaml exec node1 warrenctl user declare admin --tags administrator --new-password SECRET
+# The guest user can log in only from inside a container, so create a user first:
+#   docker compose -f cluster-config/container/compose.yaml exec node1 \
+#     warrenctl user declare admin --tags administrator --new-password SECRET
 
 name: warren
 

@@ -1,9 +1,12 @@
-# Three nodes in a namespace of Kubernetes. First the image (cluster-config/container/Dockerfile) to where the cluster finds it, and the certificates:
+# A three-node cluster in one Kubernetes namespace. First push the image
+# (cluster-config/container/Dockerfile) to a registry that Kubernetes can pull from. Then create the
+# certificates and apply this file:
 #   cluster-config/make-certificates certificates warren-0 warren-1 warren-2
 #   kubectl create secret generic warren-certificates --from-file=certificates/ca.pem \
-#     $(for n in 0 1 2; do for f in pem key; do echo --from-file=certificates/warren-$n.$f; done; done)
+#     $(for n in 0 1 2; do for f in pem key; do
+#       echo --from-file=certificates/warren-$n.$f; done; done)
 #   kubectl apply -f cluster-config/kubernetes/warren.yaml
-# guest may log in from within a pod only: make a user first.
+# The guest user can log in only from inside a pod, so create a user first:
 #   kubectl exec warren-0 -- warrenctl user declare admin --tags administrator --new-password SECRET
 apiVersion: v1
 kind: ConfigMap
@@ -96,7 +99,8 @@ data:
     [log]
     format = "json"
 ---
-# The nodes' own names. They are needed before the nodes are ready: to become so, they have to find each other.
+# DNS names of the individual nodes. They must resolve before the pods are ready, because the nodes
+# become ready only after connecting to each other.
 apiVersion: v1
 kind: Service
 metadata:
@@ -110,7 +114,7 @@ spec:
     - {name: links, port: 7671, protocol: UDP}
     - {name: http, port: 15672}
 ---
-# Where clients connect: any node that serves.
+# Client endpoint. Routes to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -122,7 +126,7 @@ spec:
     - {name: amqp, port: 5672, targetPort: amqp}
     - {name: http, port: 15672, targetPort: http}
 ---
-# Two of three are a majority: never take two at once.
+# A quorum needs two of the three nodes, so evict at most one pod at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -141,7 +145,7 @@ metadata:
 spec:
   serviceName: warren-nodes
   replicas: 3
-  # They found the cluster together, so none may wait for another one.
+  # The nodes bootstrap the cluster together, so the pods must start in parallel.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
@@ -154,7 +158,7 @@ spec:
         prometheus.io/port: "15672"
         prometheus.io/path: /metrics
     spec:
-      # A node that stops hands over what it leads first.
+      # Allows time for a stopping node to hand over its leaderships.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -183,7 +187,8 @@ spec:
             - {name: amqp, containerPort: 5672}
             - {name: http, containerPort: 15672}
             - {name: links, containerPort: 7671, protocol: UDP}
-          # Whether the process answers, whatever it knows of the others: a node that is cut off must not be killed for it.
+          # Checks only that the process responds, regardless of cluster state, so that a
+          # partitioned node is not killed.
           startupProbe:
             httpGet: {path: /api/auth, port: http}
             periodSeconds: 2
@@ -193,7 +198,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Whether it serves clients.
+          # Checks that the node is serving clients.
           readinessProbe:
             httpGet: {path: /api/health, port: http}
             periodSeconds: 2

@@ -1,4 +1,4 @@
-# What somebody should look at. Each alert says what it means and what to do first.
+# Prometheus alerting rules for Warren. Each alert gives its meaning and the first step to take.
 
 groups:
   - name: warren
@@ -8,16 +8,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "The other nodes serve on while a majority is up. Look at the node's log; `warrenctl cluster status` at another node shows what the cluster knows of it."
+          summary: "{{ $labels.instance }} is not responding"
+          description: "The other nodes keep serving while a majority is up. Check the node's log, and run `warrenctl cluster status` on another node to see its state."
 
       - alert: WarrenNodeDoesNotRoute
         expr: warren_lease_held == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is up and routes nothing"
-          description: "It has no contact to the majority, or has not caught up. Publishes to it are refused. Look at its links: warren_links, and UDP between the nodes."
+          summary: "{{ $labels.instance }} is up but not routing messages"
+          description: "The node cannot reach a majority or has not caught up, so it refuses publishes. Check the warren_links metric and UDP connectivity between the nodes."
 
       - alert: WarrenNoLeader
         expr: sum(warren_raft_is_leader) < 1
@@ -25,106 +25,107 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The cluster has no leader"
-          description: "Nothing can be declared or changed, and nodes stop routing. A majority of the voters must be up and see each other."
+          description: "Declarations and other changes fail, and nodes stop routing. Make sure that a majority of the voters are up and can reach each other."
 
       - alert: WarrenShardsWithoutLeader
         expr: warren_shard_groups_without_leader > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} knows no leader of {{ $value }} shards"
-          description: "The durable queues in them take and give no messages. `warrenctl ring show` tells where their replicas are."
+          summary: "{{ $labels.instance }} reports {{ $value }} shards without a leader"
+          description: "Durable queues in these shards cannot accept or deliver messages. Run `warrenctl ring show` to find their replicas."
 
       - alert: WarrenShardStopped
         expr: warren_shard_groups_stopped > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} shards have stopped on {{ $labels.instance }}"
-          description: "Its storage has failed: look at its log and its disk. The other replicas serve on."
+          description: "The node's storage has failed. Check its log and its disk. The other replicas keep serving."
 
       - alert: WarrenLinksMissing
         expr: warren_links < scalar(count(up{job="warren"})) - 1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is linked with {{ $value }} nodes only"
-          description: "Every node should have a link to each other one. A node is down, or UDP between them does not get through."
+          summary: "{{ $labels.instance }} has only {{ $value }} peer links"
+          description: "Each node should have a link to every other node. Check whether a node is down or UDP traffic between nodes is blocked."
 
       - alert: WarrenQuorumCritical
         expr: sum(up{job="warren"}) <= floor(count(up{job="warren"}) / 2) + 1 and count(up{job="warren"}) > 2
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The cluster loses its majority if one more node stops"
-          description: "Stop no node now. Bring back those that are down."
+          summary: "The cluster will lose quorum if one more node stops"
+          description: "Do not stop any more nodes. Restart the nodes that are down."
 
       - alert: WarrenMemoryAlarm
         expr: rabbitmq_alarms_memory_used_watermark > 0
         labels: {severity: critical}
         annotations:
-          summary: "Messages take too much memory of {{ $labels.instance }}: publishers are blocked on all nodes"
-          description: "Consumers are too slow or missing. `warrenctl queue list --sort=-messages` shows where messages pile up."
+          summary: "Memory alarm on {{ $labels.instance }}: publishers are blocked on all nodes"
+          description: "Messages use too much memory because consumers are slow or missing. Run `warrenctl queue list --sort=-messages` to find the longest queues."
 
       - alert: WarrenDiskAlarm
         expr: rabbitmq_alarms_free_disk_space_watermark > 0
         labels: {severity: critical}
         annotations:
-          summary: "Too little disk space is free on {{ $labels.instance }}: publishers are blocked on all nodes"
-          description: "Make room, or consume what lies in the queues. limits.disk_free_bytes_min says how much must be free."
+          summary: "Disk alarm on {{ $labels.instance }}: publishers are blocked on all nodes"
+          description: "Free disk space is below limits.disk_free_bytes_min. Free up space or consume queued messages."
 
-      # A trend counts once there is half an hour of it: a new node fills its disk fastest at first.
+      # The prediction applies only after 30 minutes of data, because disk usage grows fastest on a
+      # new node.
       - alert: WarrenDiskSoonFull
         expr: rabbitmq_disk_space_available_bytes < 5 * rabbitmq_disk_space_available_limit_bytes or (predict_linear(rabbitmq_disk_space_available_bytes[1h], 6 * 3600) < 0 and rabbitmq_disk_space_available_bytes offset 30m)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} gets full"
-          description: "Little is free, or nothing will be within six hours at the rate of the last hour."
+          summary: "The disk of {{ $labels.instance }} is filling up"
+          description: "Free space is low, or will run out within six hours at the rate of the last hour. Free up space or consume queued messages."
 
       - alert: WarrenFileDescriptorsScarce
         expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} uses more than four fifths of its file descriptors"
-          description: "Each connection takes one. Raise LimitNOFILE, or find out who opens so many connections."
+          summary: "{{ $labels.instance }} is using more than 80% of its file descriptors"
+          description: "Each connection uses one file descriptor. Raise LimitNOFILE, or find the client that opens too many connections."
 
       - alert: WarrenOldMessages
         expr: warren_queue_oldest_message_age_seconds > 3600
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A message has waited for {{ $value | humanizeDuration }} in a queue of {{ $labels.instance }}"
-          description: "`warrenctl queue list --sort -oldest_message_age_ms` names the queue first. Its consumers are gone or too slow, or it is paused."
+          summary: "A message has waited for {{ $value | humanizeDuration }} in a queue on {{ $labels.instance }}"
+          description: "Run `warrenctl queue list --sort -oldest_message_age_ms`; the affected queue is listed first. Its consumers are missing or too slow, or the queue is paused."
 
       - alert: WarrenParkedMessages
         expr: warren_queue_messages_parked > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Queues of {{ $labels.instance }} have {{ $value }} parked messages"
-          description: "They died and had nowhere to go. `warrenctl health` names the queues, and `warrenctl queue parked QUEUE` shows, returns, moves or deletes the messages."
+          summary: "Queues on {{ $labels.instance }} have {{ $value }} parked messages"
+          description: "These messages were dead-lettered but could not be routed. Run `warrenctl health` to list the queues, and `warrenctl queue parked QUEUE` to show, return, move or delete the messages."
 
       - alert: WarrenDeadLettersStuck
         expr: min_over_time(warren_queue_messages_dead_lettering[10m]) > 1000 or (warren_queue_messages_dead_lettering > 0 and changes(warren_queue_messages_dead_lettering[10m]) == 0)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Dead letters wait in queues of {{ $labels.instance }}"
-          description: "A target is full or has no leader. Make room in it, or unbind it: then they are parked. A queue's field messages_dead_lettering shows where they wait."
+          summary: "Dead-lettering is stalled in queues on {{ $labels.instance }}"
+          description: "A target queue is full or has no leader. Free up space in it, or unbind it so that the messages are parked. The queue field messages_dead_lettering shows which queues are affected."
 
       - alert: WarrenUnroutable
         expr: rate(rabbitmq_channel_messages_unroutable_dropped_total[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Clients of {{ $labels.instance }} publish what no queue takes"
-          description: "Such messages are dropped. `warrenctl routing explain EXCHANGE KEY` says why a message goes nowhere."
+          summary: "Clients of {{ $labels.instance }} are publishing unroutable messages"
+          description: "Unroutable messages are dropped. Run `warrenctl routing explain EXCHANGE KEY` to see why no binding matches."
 
       - alert: WarrenConnectionChurn
         expr: rate(rabbitmq_connections_opened_total[5m]) > 20
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Clients open {{ $value | humanize }} connections a second at {{ $labels.instance }}"
-          description: "A connection is meant to stay. Some client opens one for each message, or fails and tries again."
+          summary: "Clients are opening {{ $value | humanize }} connections per second on {{ $labels.instance }}"
+          description: "Connections should be long-lived. Look for a client that opens a connection per message, or that keeps failing and reconnecting."

@@ -1,6 +1,6 @@
-# Prometheus for a cluster of three nodes. Run it where the nodes can be reached, for example with:
+# Prometheus configuration for a three-node cluster. Run it on a host that can reach the nodes:
 #   prometheus --config.file=cluster-config/monitoring/prometheus.yml
-# Every node tells its own numbers, without a login; a cluster's are the sum over its nodes.
+# Each node exposes its own metrics without authentication. Sum them for cluster totals.
 
 global:
   scrape_interval: 15s
@@ -13,13 +13,13 @@ scrape_configs:
   - job_name: warren
     metrics_path: /metrics
     static_configs:
-      # The HTTP addresses of all nodes. Those of `cargo xtask cluster` are these.
+      # HTTP addresses of all nodes. These match `cargo xtask cluster`.
       - targets:
           - 127.0.0.1:15672
           - 127.0.0.1:15673
           - 127.0.0.1:15674
 
-  # Numbers of single queues, which nodes tell only with http.metrics_objects_max set.
+  # Per-queue metrics. Nodes expose them only if http.metrics_objects_max is set.
   # - job_name: warren-queues
   #   metrics_path: /metrics/per-object
   #   scrape_interval: 60s
