@@ -1,4 +1,6 @@
-// amqp091-go: declares, binds and publishes with confirms at one node, consumes at another. Arguments: PUBLISH_URI CONSUME_URI QUEUE.
+// amqp091-go: declares, binds and publishes with confirms on one node, and consumes
+// on another.
+// Arguments: PUBLISH_URI CONSUME_URI QUEUE.
 package main
 
 import (

@@ -1,4 +1,6 @@
-// The Java client: declares, binds and publishes with confirms at one node, consumes at another. Arguments: PUBLISH_URI CONSUME_URI QUEUE.
+// The Java client: declares, binds and publishes with confirms on one node, and consumes
+// on another.
+// Arguments: PUBLISH_URI CONSUME_URI QUEUE.
 
 import com.rabbitmq.client.AMQP;
 import com.rabbitmq.client.Channel;

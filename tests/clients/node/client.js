@@ -1,4 +1,6 @@
-// amqplib: declares, binds and publishes with confirms at one node, consumes at another. Arguments: PUBLISH_URI CONSUME_URI QUEUE.
+// amqplib: declares, binds and publishes with confirms on one node, and consumes
+// on another.
+// Arguments: PUBLISH_URI CONSUME_URI QUEUE.
 'use strict';
 
 const assert = require('node:assert');
