@@ -19,7 +19,7 @@ impl Certificates {
     ///
     /// # Errors
     /// If they cannot be made.
-    pub fn make(nodes: usize) -> anyhow::Result<Self> {
+    pub fn generate(nodes: usize) -> anyhow::Result<Self> {
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(authority, KeyPair::generate_for(&PKCS_ED25519)?)?;
@@ -50,7 +50,7 @@ impl Certificates {
     /// # Panics
     /// If there are fewer nodes.
     #[must_use]
-    pub fn of(&self, node: usize) -> Tls {
+    pub fn for_node(&self, node: usize) -> Tls {
         self.nodes[node].clone()
     }
 }

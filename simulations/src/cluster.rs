@@ -1,9 +1,9 @@
 //! The simulated hosts that run nodes: disks that outlive them, and what each start does.
 
 use crate::certificates::Certificates;
-use crate::faults::Kind;
+use crate::faults::FaultKind;
 use crate::network::HostNetwork;
-use crate::operator::Errand;
+use crate::operator::OperatorRequest;
 use crate::options::{Options, node_name};
 use crate::oracle::Oracle;
 use crate::run::TICK;
@@ -14,22 +14,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use turmoil::net::TcpListener;
-use warren_model::command::{DeclareQueue, Place};
-use warren_model::{Command, Level, NodeId, ShardId};
-use warren_node::{Config, Node, Remedy, Settings, Standing};
+use warren_model::command::{DeclareQueue, QueueLocation};
+use warren_model::{Command, FeatureLevel, NodeId, ShardId};
+use warren_node::{Config, Node, RecoveryAction, RollbackStatus, Settings};
 use warren_protocol::OwnedTable;
 use warren_storage::Storage;
-use warren_storage::memory::{Completion, Disk, Job, Rot};
+use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
 use warren_transport::PeerAddress;
 
 /// UDP port of the links between nodes.
-const LINKS: u16 = 25_672;
+const PEER_PORT: u16 = 25_672;
 /// TCP port of AMQP.
-pub(crate) const AMQP: u16 = 5_672;
+pub(crate) const AMQP_PORT: u16 = 5_672;
 /// How often a node is looked at.
-const LOOK: Duration = Duration::from_millis(2);
+const OBSERVE_INTERVAL: Duration = Duration::from_millis(2);
 /// Setting damaged data aside is as good as a fault for so long.
-const HEALING: Duration = Duration::from_secs(1);
+const QUARANTINE_FAULT_DURATION: Duration = Duration::from_secs(1);
 
 /// The nodes of a run.
 #[derive(Clone)]
@@ -42,48 +42,48 @@ struct Inner {
     certificates: Certificates,
     disks: RefCell<Vec<Disk>>,
     /// Copies of disks that are to be put back, by node.
-    copies: RefCell<Vec<Option<Disk>>>,
+    backups: RefCell<Vec<Option<Disk>>>,
     networks: Vec<HostNetwork>,
     /// Pending orders, by node.
-    orders: RefCell<Vec<VecDeque<Order>>>,
+    commands: RefCell<Vec<VecDeque<NodeCommand>>>,
     /// The further node has been told to join.
     joined: Cell<bool>,
     /// The node that is gone for good.
     gone: Cell<Option<usize>>,
     /// The cluster is to forget it.
-    forgets: Cell<bool>,
+    forget_requested: Cell<bool>,
     /// Damage of the disks, by node.
-    damage: RefCell<Vec<Damage>>,
+    damage: RefCell<Vec<DiskDamage>>,
     /// Nodes that have set damaged data aside and are to be started again.
-    healing: RefCell<Vec<usize>>,
+    pending_restarts: RefCell<Vec<usize>>,
     /// The level that each node knows at its next start.
-    knows: RefCell<Vec<Level>>,
+    supported_levels: RefCell<Vec<FeatureLevel>>,
 }
 
 /// The state of a disk that rots.
 #[derive(Default)]
-struct Damage {
-    rotten: Vec<Rot>,
+struct DiskDamage {
+    corrupted: Vec<InjectedCorruption>,
     /// The process that runs has read some of it.
-    found: bool,
+    detected: bool,
     /// Data was set aside: the node founds no cluster any more.
     rejoins: bool,
     /// An older copy was put back.
-    older: bool,
+    rolled_back: bool,
 }
 
 /// How a process's life ended.
-enum End {
+enum ExitReason {
     Stopped,
     /// Its stored data is damaged, and the others can do without it.
     Damaged,
     /// Its stored data is older than it was.
-    Older(Remedy),
+    RolledBack(RecoveryAction),
 }
 
 /// An order to a node.
 #[derive(Clone, Debug)]
-pub(crate) enum Order {
+pub(crate) enum NodeCommand {
     /// To stop in good order.
     Stop,
     /// To give a shard, counted from 0 and around, to another node.
@@ -93,7 +93,7 @@ pub(crate) enum Order {
     /// To ask for so many replicas of each queue.
     Replicate(u32),
     /// To act on a queue.
-    Operate(Errand),
+    Operate(OperatorRequest),
 }
 
 impl Cluster {
@@ -105,15 +105,19 @@ impl Cluster {
                 options: options.clone(),
                 certificates: certificates.clone(),
                 disks: RefCell::new((0..hosts).map(|_| new_disk(options)).collect()),
-                copies: RefCell::new(vec![None; hosts]),
+                backups: RefCell::new(vec![None; hosts]),
                 networks: (0..hosts).map(|_| HostNetwork::default()).collect(),
-                orders: RefCell::new(vec![VecDeque::new(); hosts]),
+                commands: RefCell::new(vec![VecDeque::new(); hosts]),
                 joined: Cell::new(false),
                 gone: Cell::new(None),
-                forgets: Cell::new(false),
-                damage: RefCell::new((0..hosts).map(|_| Damage::default()).collect()),
-                healing: RefCell::default(),
-                knows: RefCell::new((0..hosts).map(|node| first_level(options, node)).collect()),
+                forget_requested: Cell::new(false),
+                damage: RefCell::new((0..hosts).map(|_| DiskDamage::default()).collect()),
+                pending_restarts: RefCell::default(),
+                supported_levels: RefCell::new(
+                    (0..hosts)
+                        .map(|node| initial_level(options, node))
+                        .collect(),
+                ),
             }),
         }
     }
@@ -131,7 +135,7 @@ impl Cluster {
     }
 
     /// From now on a node is gone: it does not run any more.
-    pub(crate) fn lose(&self, node: usize) {
+    pub(crate) fn mark_lost(&self, node: usize) {
         self.inner.gone.set(Some(node));
     }
 
@@ -142,12 +146,15 @@ impl Cluster {
 
     /// From now on each node that runs, now or later, has the cluster forget the one that is gone.
     pub(crate) fn forget_gone(&self) {
-        self.inner.forgets.set(true);
+        self.inner.forget_requested.set(true);
     }
 
     /// The node that the cluster is to forget.
     fn to_forget(&self) -> Option<usize> {
-        self.inner.gone.get().filter(|_| self.inner.forgets.get())
+        self.inner
+            .gone
+            .get()
+            .filter(|_| self.inner.forget_requested.get())
     }
 
     /// From now on the further node is to run.
@@ -157,16 +164,16 @@ impl Cluster {
 
     /// From its next start on a node runs the newer release.
     pub(crate) fn upgrade(&self, node: usize) {
-        self.inner.knows.borrow_mut()[node] = Level::NEWEST;
+        self.inner.supported_levels.borrow_mut()[node] = FeatureLevel::NEWEST;
     }
 
     /// Tells a node to do something, if it runs.
-    pub(crate) fn order(&self, node: usize, order: Order) {
-        self.inner.orders.borrow_mut()[node].push_back(order);
+    pub(crate) fn send_command(&self, node: usize, order: NodeCommand) {
+        self.inner.commands.borrow_mut()[node].push_back(order);
     }
 
-    fn next_order(&self, node: usize) -> Option<Order> {
-        self.inner.orders.borrow_mut()[node].pop_front()
+    fn next_command(&self, node: usize) -> Option<NodeCommand> {
+        self.inner.commands.borrow_mut()[node].pop_front()
     }
 
     /// Has packets that a node sends doubled and delayed, or not any more.
@@ -189,76 +196,79 @@ impl Cluster {
     }
 
     /// Makes a copy of a node's disk, to be put back later.
-    pub(crate) fn copy_disk(&self, node: usize) {
+    pub(crate) fn back_up_disk(&self, node: usize) {
         let copy = self.disk(node).copy();
-        self.inner.copies.borrow_mut()[node] = Some(copy);
+        self.inner.backups.borrow_mut()[node] = Some(copy);
     }
 
     /// Puts the copy of a node's disk in its place.
     pub(crate) fn restore_disk(&self, node: usize) {
-        if let Some(copy) = self.inner.copies.borrow_mut()[node].take() {
+        if let Some(copy) = self.inner.backups.borrow_mut()[node].take() {
             self.inner.disks.borrow_mut()[node] = copy;
-            self.inner.damage.borrow_mut()[node].older = true;
+            self.inner.damage.borrow_mut()[node].rolled_back = true;
         }
     }
 
     /// So many of a node's log entries rot.
-    pub(crate) fn rot(&self, node: usize, entries: u64, draw: &mut impl FnMut(u64) -> u64) {
+    pub(crate) fn corrupt_log(&self, node: usize, entries: u64, draw: &mut impl FnMut(u64) -> u64) {
         let entries = usize::try_from(entries).unwrap_or_default();
-        let rotten = self.disk(node).rot(entries, draw);
-        self.inner.damage.borrow_mut()[node].rotten.extend(rotten);
+        let corrupted = self.disk(node).corrupt_entries(entries, draw);
+        self.inner.damage.borrow_mut()[node]
+            .corrupted
+            .extend(corrupted);
     }
 
     /// Heals the rot on a node's disk. Returns whether its process has read some of it meanwhile.
-    pub(crate) fn unrot(&self, node: usize) -> bool {
+    pub(crate) fn repair_log(&self, node: usize) -> bool {
         let damage = &mut self.inner.damage.borrow_mut()[node];
-        self.disk(node).unrot(&std::mem::take(&mut damage.rotten));
-        std::mem::take(&mut damage.found)
+        self.disk(node)
+            .undo_corruption(&std::mem::take(&mut damage.corrupted));
+        std::mem::take(&mut damage.detected)
     }
 
     /// Nodes that have set damaged data aside, and are to be started again.
-    pub(crate) fn take_healing(&self) -> Vec<usize> {
-        std::mem::take(&mut self.inner.healing.borrow_mut())
+    pub(crate) fn take_pending_restarts(&self) -> Vec<usize> {
+        std::mem::take(&mut self.inner.pending_restarts.borrow_mut())
     }
 
     /// A node has found that its data is older than it was.
-    fn check_older(&self, node: usize, oracle: &Oracle) {
-        if !self.inner.damage.borrow()[node].older {
-            let what = format!("{} takes its data for older than it was", node_name(node));
-            oracle.violated("nodes-start", what);
+    fn check_rollback_expected(&self, node: usize, oracle: &Oracle) {
+        if !self.inner.damage.borrow()[node].rolled_back {
+            let description = format!("{} takes its data for older than it was", node_name(node));
+            oracle.report_violation("nodes-start", description);
         }
     }
 
     /// Does with data that is older than it was as the shipped program does.
-    fn remedy(&self, node: usize, remedy: Remedy, oracle: &Oracle) {
+    fn recover_from_rollback(&self, node: usize, remedy: RecoveryAction, oracle: &Oracle) {
         match remedy {
-            Remedy::SetAside => self.set_aside(node, oracle),
-            Remedy::StartAgain => self.inner.healing.borrow_mut().push(node),
+            RecoveryAction::Quarantine => self.quarantine(node, oracle),
+            RecoveryAction::Restart => self.inner.pending_restarts.borrow_mut().push(node),
         }
     }
 
     /// Does with damaged data as the shipped program does.
-    fn heal(&self, node: usize, oracle: &Oracle) {
-        if self.inner.damage.borrow()[node].rotten.is_empty() {
-            let what = format!("{} finds damage where nothing rots", node_name(node));
-            oracle.violated("nodes-start", what);
+    fn recover_from_corruption(&self, node: usize, oracle: &Oracle) {
+        if self.inner.damage.borrow()[node].corrupted.is_empty() {
+            let description = format!("{} finds damage where nothing rots", node_name(node));
+            oracle.report_violation("nodes-start", description);
         }
-        self.set_aside(node, oracle);
+        self.quarantine(node, oracle);
     }
 
     /// The node starts again without any data.
-    fn set_aside(&self, node: usize, oracle: &Oracle) {
-        oracle.disturbed(format_args!("{} sets its data aside", node_name(node)));
-        oracle.node_faulted(node, oracle.now() + HEALING);
+    fn quarantine(&self, node: usize, oracle: &Oracle) {
+        oracle.record_disturbance(format_args!("{} sets its data aside", node_name(node)));
+        oracle.node_faulted(node, oracle.now() + QUARANTINE_FAULT_DURATION);
         let mut damage = self.inner.damage.borrow_mut();
-        damage[node] = Damage {
+        damage[node] = DiskDamage {
             rejoins: true,
-            ..Damage::default()
+            ..DiskDamage::default()
         };
         drop(damage);
-        self.inner.copies.borrow_mut()[node] = None;
+        self.inner.backups.borrow_mut()[node] = None;
         self.replace_disk(node);
-        self.inner.healing.borrow_mut().push(node);
+        self.inner.pending_restarts.borrow_mut().push(node);
     }
 
     /// The disk is as fast again as the run's options say.
@@ -278,17 +288,19 @@ impl Cluster {
                         return Ok(());
                     }
                     match cluster.run(node, &oracle).await {
-                        Ok(End::Stopped) => {}
-                        Ok(End::Damaged) => cluster.heal(node, &oracle),
-                        Ok(End::Older(remedy)) => cluster.remedy(node, remedy, &oracle),
-                        Err(error) if oracle.is_faulted(node) && !says_corrupt(&*error) => {
+                        Ok(ExitReason::Stopped) => {}
+                        Ok(ExitReason::Damaged) => cluster.recover_from_corruption(node, &oracle),
+                        Ok(ExitReason::RolledBack(remedy)) => {
+                            cluster.recover_from_rollback(node, remedy, &oracle)
+                        }
+                        Err(error) if oracle.is_faulted(node) && !reports_corruption(&*error) => {
                             // A process that cannot use its disk ends; it is started again when the disk is well.
-                            oracle.note(
+                            oracle.record(
                                 &node_name(node),
                                 format_args!("does not start or stops by itself: {error}"),
                             );
                         }
-                        Err(error) => oracle.violated(
+                        Err(error) => oracle.report_violation(
                             "nodes-start",
                             format_args!(
                                 "{} does not start or stops by itself: {error}",
@@ -303,71 +315,78 @@ impl Cluster {
     }
 
     /// One process's life.
-    async fn run(&self, number: usize, oracle: &Oracle) -> Result<End, Box<dyn std::error::Error>> {
+    async fn run(
+        &self,
+        number: usize,
+        oracle: &Oracle,
+    ) -> Result<ExitReason, Box<dyn std::error::Error>> {
         let start = oracle.node_starts(number);
-        self.inner.orders.borrow_mut()[number].clear();
-        self.inner.damage.borrow_mut()[number].found = false;
+        self.inner.commands.borrow_mut()[number].clear();
+        self.inner.damage.borrow_mut()[number].detected = false;
         // The system has closed an earlier process's sockets.
         self.inner.networks[number].close_all();
         let (storage, network) = (
             Arc::new(self.disk(number).open()),
             Arc::new(self.inner.networks[number].clone()),
         );
-        drift(self.inner.options.drifts[number]);
+        start_clock_drift(self.inner.options.drifts[number]);
         let node = Node::start(
             self.config(number, start),
             storage.clone(),
             network,
             tokio::runtime::Handle::current(),
         );
-        let node = match (node.await, storage.damage()) {
+        let node = match (node.await, storage.corruption()) {
             (Err(error), Some(_)) => {
-                let what = format!("cannot be started: {error}");
-                oracle.note(&node_name(number), what);
-                return Ok(End::Damaged);
+                let description = format!("cannot be started: {error}");
+                oracle.record(&node_name(number), description);
+                return Ok(ExitReason::Damaged);
             }
             (started, _) => started?,
         };
-        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, AMQP)).await?;
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, AMQP_PORT)).await?;
         oracle.node_up(number, node.clone());
-        let (looked_at, looker, cluster) = (node.clone(), oracle.clone(), self.clone());
+        let (observed, observer, cluster) = (node.clone(), oracle.clone(), self.clone());
         let mut stop = Box::pin(async move {
             let mut forgotten = None;
             loop {
-                looker.look_at(number, &looked_at);
-                if looked_at.storage_damage().is_some() {
-                    cluster.inner.damage.borrow_mut()[number].found = true;
-                    if looked_at.placement().others_can_go_on().await {
-                        return End::Damaged;
+                observer.observe_node(number, &observed);
+                if observed.storage_corruption().is_some() {
+                    cluster.inner.damage.borrow_mut()[number].detected = true;
+                    if observed.placement().has_quorum_without_self().await {
+                        return ExitReason::Damaged;
                     }
                 }
-                if matches!(looked_at.metadata().standing(), Standing::Older { .. }) {
-                    cluster.check_older(number, &looker);
+                if matches!(
+                    observed.metadata().rollback_status(),
+                    RollbackStatus::RolledBack { .. }
+                ) {
+                    cluster.check_rollback_expected(number, &observer);
                 }
-                if let Some(remedy) = looked_at.remedy() {
-                    return End::Older(remedy);
+                if let Some(remedy) = observed.recovery_action() {
+                    return ExitReason::RolledBack(remedy);
                 }
                 if let Some(gone) = cluster.to_forget().filter(|gone| forgotten != Some(*gone)) {
                     forgotten = Some(gone);
-                    tokio::spawn(forget(looked_at.clone(), gone));
+                    tokio::spawn(forget(observed.clone(), gone));
                 }
-                match cluster.next_order(number) {
-                    Some(Order::Stop) => return End::Stopped,
-                    Some(Order::Jump(by)) => tokio::time::advance(by).await,
-                    Some(Order::Replicate(replicas)) => {
+                match cluster.next_command(number) {
+                    Some(NodeCommand::Stop) => return ExitReason::Stopped,
+                    Some(NodeCommand::Jump(by)) => tokio::time::advance(by).await,
+                    Some(NodeCommand::Replicate(replicas)) => {
                         let shards = cluster.inner.options.shards;
-                        drop(tokio::spawn(replicate(looked_at.clone(), replicas, shards)));
+                        drop(tokio::spawn(replicate(observed.clone(), replicas, shards)));
                     }
-                    Some(Order::Operate(errand)) => {
-                        drop(tokio::spawn(errand.run(looked_at.clone())));
+                    Some(NodeCommand::Operate(request)) => {
+                        drop(tokio::spawn(request.run(observed.clone())));
                     }
-                    Some(Order::Move { shard, to }) => {
-                        if let Some((shard, to)) = shard_and_node(&looked_at, shard, to) {
-                            looker.shard_given(shard, to);
-                            tokio::spawn(move_shard(looked_at.clone(), shard, to));
+                    Some(NodeCommand::Move { shard, to }) => {
+                        if let Some((shard, to)) = shard_and_node(&observed, shard, to) {
+                            observer.record_shard_move(shard, to);
+                            tokio::spawn(move_shard(observed.clone(), shard, to));
                         }
                     }
-                    None => tokio::time::sleep(LOOK).await,
+                    None => tokio::time::sleep(OBSERVE_INTERVAL).await,
                 }
             }
         });
@@ -386,13 +405,13 @@ impl Cluster {
         node.shutdown().await;
         // The process is gone, and so are its sockets.
         self.inner.networks[number].close_all();
-        oracle.note(&node_name(number), "has stopped in good order");
+        oracle.record(&node_name(number), "has stopped in good order");
         Ok(end)
     }
 
     fn config(&self, number: usize, start: u64) -> Config {
         let options = &self.inner.options;
-        let address = |node: usize| format!("{}:{LINKS}", node_name(node));
+        let address = |node: usize| format!("{}:{PEER_PORT}", node_name(node));
         let peers = (0..options.nodes)
             .map(|node| PeerAddress {
                 name: node_name(node),
@@ -409,17 +428,17 @@ impl Cluster {
         Config {
             name: node_name(number),
             cluster_name: "simulated".into(),
-            bind: (IpAddr::V4(Ipv4Addr::UNSPECIFIED), LINKS).into(),
+            bind: (IpAddr::V4(Ipv4Addr::UNSPECIFIED), PEER_PORT).into(),
             address: address(number),
-            amqp: format!("{}:{AMQP}", node_name(number)),
+            amqp: format!("{}:{AMQP_PORT}", node_name(number)),
             http: String::new(),
             listeners: Vec::new(),
             files: Default::default(),
             peers,
             rejoins: self.inner.damage.borrow()[number].rejoins,
-            may_be_copy: options.awaits_all(),
+            may_be_restored: options.awaits_all(),
             shards: options.shards,
-            tls: self.inner.certificates.of(number),
+            tls: self.inner.certificates.for_node(number),
             seed: Some(
                 options.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)
                     ^ (number as u64) << 48
@@ -427,18 +446,18 @@ impl Cluster {
             ),
             settings,
             free_disk: None,
-            knows: self.inner.knows.borrow()[number],
+            max_feature_level: self.inner.supported_levels.borrow()[number],
             first_user: Some(("guest".into(), "guest".into())),
         }
     }
 }
 
 /// The level that a node knows at first. One that joins a cluster is of its newest release.
-fn first_level(options: &Options, node: usize) -> Level {
-    if options.kinds.contains(&Kind::Upgrade) && node < options.nodes {
-        Level::FIRST
+fn initial_level(options: &Options, node: usize) -> FeatureLevel {
+    if options.kinds.contains(&FaultKind::Upgrade) && node < options.nodes {
+        FeatureLevel::FIRST
     } else {
-        Level::NEWEST
+        FeatureLevel::NEWEST
     }
 }
 
@@ -458,12 +477,12 @@ fn new_disk(options: &Options) -> Disk {
 }
 
 /// Whether a node that does not start has found its disk's contents wrong: no fault that there is may lead to that.
-fn says_corrupt(error: &dyn std::error::Error) -> bool {
+fn reports_corruption(error: &dyn std::error::Error) -> bool {
     error.to_string().contains("corrupt")
 }
 
 /// Has this host's clock run faster than the true time: a part of a step is passed over now and then.
-fn drift(rate: f64) {
+fn start_clock_drift(rate: f64) {
     if rate <= 0.0 {
         return;
     }
@@ -514,7 +533,7 @@ async fn replicate(node: Arc<Node>, replicas: u32, shards: u16) {
             server_named: false,
             arguments: arguments.to_bytes(),
             session: node.own_session(),
-            place: Place::Shard(ShardId(shard)),
+            location: QueueLocation::Shard(ShardId(shard)),
         };
         // Without it, the shard goes on with as many as usual.
         let _ = node
@@ -526,10 +545,10 @@ async fn replicate(node: Arc<Node>, replicas: u32, shards: u16) {
 
 /// Has the cluster forget a node, as an operator would that does not give up.
 async fn forget(node: Arc<Node>, gone: usize) {
-    let (name, deadline) = (node_name(gone), Duration::from_secs(5));
+    let (name, timeout) = (node_name(gone), Duration::from_secs(5));
     loop {
         // As the HTTP API does: a node that has just started may not know yet that there was one of that name.
-        if node.metadata().barrier(deadline).await.is_err() {
+        if node.metadata().barrier(timeout).await.is_err() {
             continue;
         }
         let known = {
@@ -545,7 +564,7 @@ async fn forget(node: Arc<Node>, gone: usize) {
         // It may be refused or time out while there is no leader.
         let _ = node
             .metadata()
-            .propose(Command::NodeForgotten { node: known }, deadline)
+            .propose(Command::NodeForgotten { node: known }, timeout)
             .await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

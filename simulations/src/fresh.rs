@@ -1,27 +1,28 @@
 //! Seeds that are drawn from a commit's id: each commit runs others, and a commit's own can be run again exactly, on any machine and before it is handed in.
 
-use crate::processes::{self, Source};
+use crate::processes::{self, SeedBatch};
 use anyhow::bail;
 use std::process::Command;
 use std::time::Duration;
 use warren_simulations::options::{
-    BRIEF, INSPECTIONS, LEADERS, METADATA, QUEUES, RULES, UPGRADES, VOTERS,
+    INSPECTION_SEEDS, LEADER_SEEDS, METADATA_SEEDS, QUEUE_SEEDS, SETTINGS_SEEDS, SHORT_SEEDS,
+    UPGRADE_SEEDS, VOTER_SEEDS,
 };
 
 /// So many short seeds there are to draw from: as many as of each other sort.
-const BRIEF_DRAWN: u64 = 1_000_000;
+const FAMILY_SIZE: u64 = 1_000_000;
 
 /// The revision that stands for the commit that is checked out.
 pub(crate) const HEAD: &str = "HEAD";
 
 /// A commit's whole id.
-pub(crate) fn commit(revision: &str) -> anyhow::Result<String> {
-    let asked = Command::new("git")
+pub(crate) fn resolve_commit(revision: &str) -> anyhow::Result<String> {
+    let rev_parse = Command::new("git")
         .args(["rev-parse", "--verify", "--quiet", "--end-of-options"])
         .arg(format!("{revision}^{{commit}}"))
         .output();
-    let known = asked.ok().filter(|output| output.status.success());
-    if let Some(output) = known {
+    let resolved = rev_parse.ok().filter(|output| output.status.success());
+    if let Some(output) = resolved {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
     let is_id = revision.len() == 40 && revision.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -37,19 +38,19 @@ pub(crate) fn commit(revision: &str) -> anyhow::Result<String> {
 }
 
 /// Numbers from a commit's id: SplitMix64, begun with a hash of the id (FNV-1a).
-pub(crate) struct Numbers {
+pub(crate) struct CommitRng {
     state: u64,
 }
 
-impl Numbers {
-    pub(crate) fn of(id: &str) -> Self {
+impl CommitRng {
+    pub(crate) fn new(id: &str) -> Self {
         let hash = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         let state = id.bytes().fold(0xcbf2_9ce4_8422_2325, hash);
         Self { state }
     }
 }
 
-impl Iterator for Numbers {
+impl Iterator for CommitRng {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
@@ -64,18 +65,18 @@ impl Iterator for Numbers {
 /// A commit's seeds, without end: in turn one that draws from everything, one about queues, one about metadata, one about leaders, one about
 /// upgrades, one about queues in use, a short one, one about rules, and one about five voters.
 pub(crate) fn seeds(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
-    Numbers::of(id)
+    CommitRng::new(id)
         .enumerate()
-        .map(|(place, number)| match place % 9 {
-            0 => number % QUEUES,
-            1 => QUEUES + number % (METADATA - QUEUES),
-            2 => METADATA + number % (LEADERS - METADATA),
-            3 => LEADERS + number % (UPGRADES - LEADERS),
-            4 => UPGRADES + number % (INSPECTIONS - UPGRADES),
-            5 => INSPECTIONS + number % (BRIEF - INSPECTIONS),
-            6 => BRIEF + number % BRIEF_DRAWN,
-            7 => RULES + number % BRIEF_DRAWN,
-            _ => VOTERS + number % BRIEF_DRAWN,
+        .map(|(position, number)| match position % 9 {
+            0 => number % QUEUE_SEEDS,
+            1 => QUEUE_SEEDS + number % (METADATA_SEEDS - QUEUE_SEEDS),
+            2 => METADATA_SEEDS + number % (LEADER_SEEDS - METADATA_SEEDS),
+            3 => LEADER_SEEDS + number % (UPGRADE_SEEDS - LEADER_SEEDS),
+            4 => UPGRADE_SEEDS + number % (INSPECTION_SEEDS - UPGRADE_SEEDS),
+            5 => INSPECTION_SEEDS + number % (SHORT_SEEDS - INSPECTION_SEEDS),
+            6 => SHORT_SEEDS + number % FAMILY_SIZE,
+            7 => SETTINGS_SEEDS + number % FAMILY_SIZE,
+            _ => VOTER_SEEDS + number % FAMILY_SIZE,
         })
 }
 
@@ -86,15 +87,15 @@ pub(crate) fn run(
     count: Option<usize>,
     jobs: Option<usize>,
 ) -> anyhow::Result<bool> {
-    let id = commit(revision)?;
+    let id = resolve_commit(revision)?;
     println!("seeds of commit {id}");
     let seeds = seeds(&id).take(count.unwrap_or(usize::MAX));
-    let source = Source {
+    let source = SeedBatch {
         seeds: Box::new(seeds),
         minutes: None,
         limit,
     };
-    let (passed, count) = processes::many(source, jobs)?;
+    let (passed, count) = processes::run_seeds(source, jobs)?;
     println!("the same seeds again: cargo xtask simulate fresh --commit {id} --seeds {count}");
     Ok(passed)
 }
@@ -104,21 +105,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_has_the_same_seeds_each_time_of_all_kinds_and_another_has_others() {
+    fn seeds_depend_only_on_commit_and_cover_all_families() {
         let of = |id: &str| seeds(id).take(18).collect::<Vec<_>>();
         let one = of("f639f76");
         assert_eq!(one, of("f639f76"));
         assert_ne!(one, of("f639f77"));
-        for place in [0, 9] {
-            assert!(one[place] < QUEUES);
-            assert!((QUEUES..METADATA).contains(&one[place + 1]));
-            assert!((METADATA..LEADERS).contains(&one[place + 2]));
-            assert!((LEADERS..UPGRADES).contains(&one[place + 3]));
-            assert!((UPGRADES..INSPECTIONS).contains(&one[place + 4]));
-            assert!((INSPECTIONS..BRIEF).contains(&one[place + 5]));
-            assert!((BRIEF..BRIEF + BRIEF_DRAWN).contains(&one[place + 6]));
-            assert!((RULES..VOTERS).contains(&one[place + 7]));
-            assert!(one[place + 8] >= VOTERS);
+        for position in [0, 9] {
+            assert!(one[position] < QUEUE_SEEDS);
+            assert!((QUEUE_SEEDS..METADATA_SEEDS).contains(&one[position + 1]));
+            assert!((METADATA_SEEDS..LEADER_SEEDS).contains(&one[position + 2]));
+            assert!((LEADER_SEEDS..UPGRADE_SEEDS).contains(&one[position + 3]));
+            assert!((UPGRADE_SEEDS..INSPECTION_SEEDS).contains(&one[position + 4]));
+            assert!((INSPECTION_SEEDS..SHORT_SEEDS).contains(&one[position + 5]));
+            assert!((SHORT_SEEDS..SHORT_SEEDS + FAMILY_SIZE).contains(&one[position + 6]));
+            assert!((SETTINGS_SEEDS..VOTER_SEEDS).contains(&one[position + 7]));
+            assert!(one[position + 8] >= VOTER_SEEDS);
         }
         assert_ne!(one[0], one[9]);
     }

@@ -1,6 +1,6 @@
 //! Deterministic fault simulation of whole Warren clusters: one seed, one history.
 //!
-//! Flow: [`Options::of`] draws a run from its seed (cluster, latencies, workloads, faults); [`run`]
+//! Flow: [`Options::from_seed`] draws a run from its seed (cluster, latencies, workloads, faults); [`run`]
 //! builds the hosts on turmoil, steps them, strikes the faults on time, and ends with the last
 //! checks. Nodes run the product's code as it ships; only UDP, TCP, the clock and the disk are
 //! simulated. Clients speak AMQP through [`client`]. All observations go to the [`oracle`], which

@@ -9,23 +9,23 @@ mod seeded;
 
 use anyhow::{Context as _, bail};
 use clap::{Parser, Subcommand};
-use processes::{PASSED, Source, many};
+use processes::{PASSED, SeedBatch, run_seeds};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use warren_simulations::faults::Kind;
+use warren_simulations::faults::FaultKind;
 use warren_simulations::workloads::Workload;
 use warren_simulations::{Certificates, Detail, Options, Report, invariants, run};
 
 /// Nodes that certificates are made for.
 const NODES: usize = 6;
 /// How often a run is looked at, in real time.
-const LOOK: Duration = Duration::from_millis(20);
+const WATCHDOG_INTERVAL: Duration = Duration::from_millis(20);
 /// A run whose simulated time stands still for so many looks never goes on. Time alone would not
 /// tell: at the lowest priority, or stopped, a run may get none of it.
-const STUCK_LOOKS: u32 = 3000;
+const STUCK_CHECKS: u32 = 3000;
 /// Seeds that once failed, with what was wrong.
 const PINNED: &str = include_str!("../seeds.txt");
 
@@ -169,11 +169,11 @@ enum Action {
 
 fn main() -> ExitCode {
     #[cfg(feature = "planted-bugs")]
-    if let Err(error) = mutants::plant() {
+    if let Err(error) = mutants::enable_from_env() {
         eprintln!("simulate: {error:#}");
         return ExitCode::from(2);
     }
-    match act(Arguments::parse().action) {
+    match run_action(Arguments::parse().action) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -183,7 +183,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn act(action: Action) -> anyhow::Result<bool> {
+fn run_action(action: Action) -> anyhow::Result<bool> {
     match action {
         Action::Run {
             seeds,
@@ -192,20 +192,20 @@ fn act(action: Action) -> anyhow::Result<bool> {
             limit,
             jobs,
         } => {
-            let source = Source {
+            let source = SeedBatch {
                 seeds: Box::new(first..first + seeds),
                 minutes,
-                limit: length(limit),
+                limit: duration_from_minutes(limit),
             };
-            Ok(many(source, jobs)?.0)
+            Ok(run_seeds(source, jobs)?.0)
         }
         Action::Fresh {
             commit,
             minutes,
             seeds,
             jobs,
-        } => fresh::run(&commit, length(minutes), seeds, jobs),
-        Action::One { seed, minutes } => one(seed, minutes),
+        } => fresh::run(&commit, duration_from_minutes(minutes), seeds, jobs),
+        Action::One { seed, minutes } => run_one(seed, minutes),
         Action::Replay {
             seed,
             minutes,
@@ -215,7 +215,7 @@ fn act(action: Action) -> anyhow::Result<bool> {
         } => replay(
             &Options {
                 sabotage,
-                ..Options::of(seed, length(minutes))
+                ..Options::from_seed(seed, duration_from_minutes(minutes))
             },
             minutes,
             trace,
@@ -226,7 +226,7 @@ fn act(action: Action) -> anyhow::Result<bool> {
             seeds,
             minutes,
             jobs,
-        } => repeats::all((seed..seed + seeds).collect(), minutes, jobs),
+        } => repeats::check_seeds((seed..seed + seeds).collect(), minutes, jobs),
         Action::Bench {
             seed,
             minutes,
@@ -242,10 +242,10 @@ fn act(action: Action) -> anyhow::Result<bool> {
             limit,
             only,
             jobs,
-        } => mutants::find(&mutants::Search {
+        } => mutants::find(&mutants::MutantSearch {
             seeds: seeds.map(|seeds| (first..first + seeds).collect()),
             short,
-            limit: length(limit),
+            limit: duration_from_minutes(limit),
             only,
             few: few.map(|few| (few, commit)),
             jobs,
@@ -262,19 +262,19 @@ fn act(action: Action) -> anyhow::Result<bool> {
     }
 }
 
-fn length(minutes: Option<f64>) -> Option<Duration> {
+fn duration_from_minutes(minutes: Option<f64>) -> Option<Duration> {
     minutes.map(|minutes| Duration::from_secs_f64(minutes.clamp(0.0, 1e6) * 60.0))
 }
 
 /// A run on a thread of its own, whose randomness is the seed's.
-fn on_thread(options: Options, detail: Detail) -> anyhow::Result<Report> {
+fn run_on_thread(options: Options, detail: Detail) -> anyhow::Result<Report> {
     let seed = options.seed;
     let progress = Arc::new(AtomicU64::new(0));
     let watched = progress.clone();
     let simulation = move || -> anyhow::Result<Report> {
         // The same certificates for all seeds and in all processes.
         seeded::seed(0);
-        let certificates = Certificates::make(NODES)?;
+        let certificates = Certificates::generate(NODES)?;
         seeded::seed(seed);
         Ok(run(&options, &certificates, detail, &progress))
     };
@@ -282,13 +282,13 @@ fn on_thread(options: Options, detail: Detail) -> anyhow::Result<Report> {
         .name(format!("seed-{seed}"))
         .stack_size(16 << 20)
         .spawn(simulation)?;
-    let (mut last, mut looks) = (0, 0);
+    let (mut last, mut idle_checks) = (0, 0);
     while !thread.is_finished() {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(WATCHDOG_INTERVAL);
         let now = watched.load(Ordering::Relaxed);
-        looks = if now == last { looks + 1 } else { 0 };
+        idle_checks = if now == last { idle_checks + 1 } else { 0 };
         last = now;
-        if looks > STUCK_LOOKS {
+        if idle_checks > STUCK_CHECKS {
             // The thread cannot be stopped: this ends the process.
             bail!(
                 "seed {seed} is stuck at {:.3} s: simulated code runs without end. Repeat it with a debugger: cargo xtask simulate replay --seed {seed}",
@@ -302,39 +302,42 @@ fn on_thread(options: Options, detail: Detail) -> anyhow::Result<Report> {
     }
 }
 
-/// A seed's run for [`processes::many`]: the first line says how long and what broke, the rest is for people.
-fn one(seed: u64, minutes: Option<f64>) -> anyhow::Result<bool> {
+/// A seed's run for [`processes::run_seeds`]: the first line says how long and what broke, the rest is for people.
+fn run_one(seed: u64, minutes: Option<f64>) -> anyhow::Result<bool> {
     let began = Instant::now();
-    let report = on_thread(Options::of(seed, length(minutes)), Detail::Last)?;
-    let broken = report
+    let report = run_on_thread(
+        Options::from_seed(seed, duration_from_minutes(minutes)),
+        Detail::Last,
+    )?;
+    let violated = report
         .violation
         .as_ref()
         .map_or(PASSED, |violation| violation.invariant);
     println!(
-        "{} {broken}\n{}",
+        "{} {violated}\n{}",
         report.simulated.as_millis(),
-        line(&report, began.elapsed())
+        summary_line(&report, began.elapsed())
     );
-    explain(&report, minutes);
+    print_failure(&report, minutes);
     Ok(report.violation.is_none())
 }
 
-fn line(report: &Report, took: Duration) -> String {
+fn summary_line(report: &Report, took: Duration) -> String {
     let counts = report.counts;
-    let how = if report.violation.is_some() {
+    let status = if report.violation.is_some() {
         "FAILED"
     } else {
         "ok"
     };
     format!(
-        "seed {}: {how}, {:.0} s in {:.1} s; {}; {} operations, {} deliveries ({} again), checks: {} drained, {} digests, {} declares, {} rings, {} exclusives, {} inspections",
+        "seed {}: {status}, {:.0} s in {:.1} s; {}; {} operations, {} deliveries ({} again), checks: {} drained, {} digests, {} declares, {} rings, {} exclusives, {} inspections",
         report.options.seed,
         report.simulated.as_secs_f64(),
         took.as_secs_f64(),
         report.options,
         counts.operations,
         counts.deliveries,
-        counts.again,
+        counts.repeated_deliveries,
         counts.drained,
         counts.digests,
         counts.declares,
@@ -346,30 +349,30 @@ fn line(report: &Report, took: Duration) -> String {
 
 /// How fast a run without faults is.
 fn bench(seed: u64, minutes: f64, shards: u16) -> anyhow::Result<bool> {
-    let work = length(Some(minutes)).unwrap_or_default();
+    let work = duration_from_minutes(Some(minutes)).unwrap_or_default();
     let began = Instant::now();
     let options = Options {
         shards,
         ..Options::bench(seed, work)
     };
-    let report = on_thread(options, Detail::Last)?;
+    let report = run_on_thread(options, Detail::Last)?;
     let took = began.elapsed();
-    println!("{}", line(&report, took));
+    println!("{}", summary_line(&report, took));
     let simulated = report.simulated.as_secs_f64();
-    let of_core = core_time().map_or_else(String::new, |of_core| {
-        let speed = simulated / of_core.as_secs_f64().max(0.001);
+    let cpu = cpu_time().map_or_else(String::new, |cpu| {
+        let speed = simulated / cpu.as_secs_f64().max(0.001);
         format!(", {speed:.1} a second of a core's own time, whatever else the machine does")
     });
     println!(
-        "{:.1} simulated seconds a second{of_core}",
+        "{:.1} simulated seconds a second{cpu}",
         simulated / took.as_secs_f64().max(0.001)
     );
-    explain(&report, None);
+    print_failure(&report, None);
     Ok(report.violation.is_none())
 }
 
 /// How long this process has had a core so far, where the system says so.
-fn core_time() -> Option<Duration> {
+fn cpu_time() -> Option<Duration> {
     /// The unit in which the system reports processes' time to programs: a hundredth of a second on
     /// every platform that there is.
     const TICK: Duration = Duration::from_millis(10);
@@ -382,7 +385,7 @@ fn core_time() -> Option<Duration> {
 }
 
 /// Prints the details that a person needs to know of a failed run.
-fn explain(report: &Report, minutes: Option<f64>) {
+fn print_failure(report: &Report, minutes: Option<f64>) {
     let Some(violation) = &report.violation else {
         return;
     };
@@ -395,7 +398,7 @@ fn explain(report: &Report, minutes: Option<f64>) {
         report.options.seed,
         violation.invariant,
         violation.at.as_secs_f64(),
-        violation.what
+        violation.description
     );
     println!(
         "repeat it with: cargo xtask simulate replay --seed {}{minutes}",
@@ -415,7 +418,7 @@ fn replay(
         (None, false) => Detail::Last,
     };
     let began = Instant::now();
-    let report = on_thread(options.clone(), detail)?;
+    let report = run_on_thread(options.clone(), detail)?;
     if let Some(file) = record {
         let mut all = report.timeline.all().join("\n");
         all.push('\n');
@@ -429,31 +432,31 @@ fn replay(
             .filter(|event| !event.contains(" net "))
             .for_each(|event| println!("{event}"));
     }
-    println!("{}", line(&report, began.elapsed()));
+    println!("{}", summary_line(&report, began.elapsed()));
     if !trace {
-        explain(&report, minutes);
+        print_failure(&report, minutes);
     } else if let Some(violation) = &report.violation {
         println!(
             "seed {} has broken {} at {:.3} s: {}",
             options.seed,
             violation.invariant,
             violation.at.as_secs_f64(),
-            violation.what
+            violation.description
         );
     }
     Ok(report.violation.is_none())
 }
 
 fn run_pinned(limit_minutes: Option<f64>) -> anyhow::Result<bool> {
-    let source = Source {
+    let source = SeedBatch {
         seeds: Box::new(pinned().map(|(seed, _)| seed)),
         minutes: None,
-        limit: length(limit_minutes),
+        limit: duration_from_minutes(limit_minutes),
     };
-    let (passed, run) = many(source, None)?;
-    let left_out = pinned().count() as u64 - run;
-    if left_out > 0 {
-        println!("{left_out} pinned seeds were LEFT OUT for want of time");
+    let (passed, run) = run_seeds(source, None)?;
+    let skipped = pinned().count() as u64 - run;
+    if skipped > 0 {
+        println!("{skipped} pinned seeds were LEFT OUT for want of time");
     }
     Ok(passed)
 }
@@ -465,8 +468,8 @@ fn pinned() -> impl Iterator<Item = (u64, &'static str)> {
         .map(str::trim)
         .filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.filter_map(|line| {
-        let (seed, what) = line.split_once(' ').unwrap_or((line, ""));
-        Some((seed.parse().ok()?, what.trim()))
+        let (seed, description) = line.split_once(' ').unwrap_or((line, ""));
+        Some((seed.parse().ok()?, description.trim()))
     })
 }
 
@@ -474,12 +477,12 @@ fn list() {
     println!("Invariants:");
     invariants::ALL
         .iter()
-        .for_each(|(name, what)| println!("  {name:<20} {what}"));
+        .for_each(|(name, description)| println!("  {name:<20} {description}"));
     println!(
         "Workloads: {}",
         Workload::ALL.map(Workload::name).join(", ")
     );
-    println!("Faults: {}", Kind::ALL.map(Kind::name).join(", "));
+    println!("Faults: {}", FaultKind::ALL.map(FaultKind::name).join(", "));
     println!("Pinned seeds:");
-    pinned().for_each(|(seed, what)| println!("  {seed:<8} {what}"));
+    pinned().for_each(|(seed, description)| println!("  {seed:<8} {description}"));
 }

@@ -24,20 +24,20 @@ impl MessageId {
         let mixed = (u64::from(self.publisher) << 32 | u64::from(self.number))
             .wrapping_mul(0x9e37_79b9_7f4a_7c15)
             >> 33;
-        let filling = match mixed % 100 {
+        let padding = match mixed % 100 {
             0 => 150_000,
             1..=5 => 5_000,
             n => usize::try_from(n).unwrap_or_default() * 2,
         };
         body.resize(
-            body.len() + filling,
+            body.len() + padding,
             b'a' + u8::try_from(mixed % 26).unwrap_or_default(),
         );
         body
     }
 
     /// Reads a body; none if it is not exactly what this message's body is.
-    pub(crate) fn read(body: &[u8]) -> Option<Self> {
+    pub(crate) fn from_body(body: &[u8]) -> Option<Self> {
         let end = body.iter().position(|b| *b == b';')?;
         let (publisher, number) = std::str::from_utf8(body.get(..end)?)
             .ok()?
@@ -55,18 +55,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_reads_back_and_a_changed_one_does_not() {
+    fn body_round_trips_and_modification_is_detected() {
         for number in 0..100 {
             let id = MessageId {
                 publisher: 3,
                 number,
             };
             let mut body = id.body();
-            assert_eq!(MessageId::read(&body), Some(id));
+            assert_eq!(MessageId::from_body(&body), Some(id));
             if let Some(last) = body.last_mut() {
                 *last ^= 1;
             }
-            assert_eq!(MessageId::read(&body), None);
+            assert_eq!(MessageId::from_body(&body), None);
         }
     }
 }

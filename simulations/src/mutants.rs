@@ -1,27 +1,28 @@
 //! Proof that the simulator finds bugs: plants one after the other in the product, and counts the seeds that show it.
 //!
-//! Flow: each run is a process of its own, whose environment names the bug; [`plant`] plants it before anything else. Built only with the feature
+//! Flow: each run is a process of its own, whose environment names the bug; [`enable_from_env`] plants it before anything else. Built only with the feature
 //! `planted-bugs`. Every seed that is used runs without a bug, too: one that fails then proves nothing about a bug, and fails the whole.
 //! `mutants.txt` knows for each bug some seeds that found it, which come first.
 
-use crate::fresh::{self, Numbers};
-use crate::processes::{Done, at_once, done, lock, own_process};
+use crate::fresh::{self, CommitRng};
+use crate::processes::{SeedResult, child_command, in_parallel, lock, run_child};
 use anyhow::bail;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use warren_model::planted::{self, Bug};
 use warren_simulations::options::{
-    BRIEF, INSPECTIONS, LEADERS, METADATA, QUEUES, RULES, UPGRADES, VOTERS,
+    INSPECTION_SEEDS, LEADER_SEEDS, METADATA_SEEDS, QUEUE_SEEDS, SETTINGS_SEEDS, SHORT_SEEDS,
+    UPGRADE_SEEDS, VOTER_SEEDS,
 };
 
 /// Names the bug of a process.
 const VARIABLE: &str = "WARREN_PLANTED_BUG";
 /// Bugs, and seeds that found them.
-const KNOWN: &str = include_str!("../mutants.txt");
+const KNOWN_SEEDS: &str = include_str!("../mutants.txt");
 
 /// Plants the bug that the environment names, if any.
-pub(crate) fn plant() -> anyhow::Result<()> {
+pub(crate) fn enable_from_env() -> anyhow::Result<()> {
     match std::env::var(VARIABLE) {
         Ok(name) if planted::plant(&name).is_none() => bail!("no bug is called '{name}'"),
         Ok(_) | Err(_) => Ok(()),
@@ -29,7 +30,7 @@ pub(crate) fn plant() -> anyhow::Result<()> {
 }
 
 /// The bugs to look for, and how.
-pub(crate) struct Search {
+pub(crate) struct MutantSearch {
     /// Besides the seeds that are known to find a bug; some of each kind if none are given.
     pub(crate) seeds: Option<Vec<u64>>,
     /// Until a bug is found.
@@ -45,67 +46,67 @@ pub(crate) struct Search {
 
 /// How often a bug was found, and by which invariants.
 #[derive(Default)]
-struct Found {
+struct Detections {
     runs: usize,
     seeds: Vec<u64>,
-    by: BTreeMap<String, usize>,
+    by_invariant: BTreeMap<String, usize>,
 }
 
 /// Looks for each bug.
-pub(crate) fn find(search: &Search) -> anyhow::Result<bool> {
-    let known = known()?;
-    let bugs = bugs(search, &known)?;
-    let others = search.seeds.clone().unwrap_or_else(usual_seeds);
+pub(crate) fn find(search: &MutantSearch) -> anyhow::Result<bool> {
+    let known = known_seeds()?;
+    let mutants = select_mutants(search, &known)?;
+    let others = search.seeds.clone().unwrap_or_else(default_seeds);
     let began = Instant::now();
-    let mut plain = Plain::default();
-    let (mut missed, mut left_out) = (Vec::new(), Vec::new());
-    for bug in bugs {
+    let mut baseline = Baseline::default();
+    let (mut missed, mut skipped) = (Vec::new(), Vec::new());
+    for mutant in mutants {
         if search.limit.is_some_and(|limit| began.elapsed() >= limit) {
-            left_out.push(bug.name());
+            skipped.push(mutant.name());
             continue;
         }
-        let first = known.get(bug.name()).map_or(&[][..], Vec::as_slice);
+        let first = known.get(mutant.name()).map_or(&[][..], Vec::as_slice);
         let others = others.iter().filter(|seed| !first.contains(seed));
         let others: Vec<u64> = others.copied().collect();
-        let mut found = Found::default();
+        let mut found = Detections::default();
         // The seeds known to find it run first, alone: in most cases nothing else has to be run.
         for seeds in [first, &others] {
             if !search.short || found.seeds.is_empty() {
-                look_for(bug, seeds, search, &mut plain, &mut found)?;
+                test_mutant(mutant, seeds, search, &mut baseline, &mut found)?;
             }
         }
         if found.seeds.is_empty() {
-            missed.push(bug.name());
+            missed.push(mutant.name());
         }
-        println!("{}", line(bug, &found));
+        println!("{}", summary_line(mutant, &found));
     }
     println!(
         "{} seeds were run without a bug, too; {:.0} s in all",
-        plain.passed.len() + plain.failed.len(),
+        baseline.passed.len() + baseline.failed.len(),
         began.elapsed().as_secs_f64()
     );
-    if !plain.failed.is_empty() {
-        let failed = plain.failed.values().map(String::as_str);
+    if !baseline.failed.is_empty() {
+        let failed = baseline.failed.values().map(String::as_str);
         println!(
             "FAILED without any bug: {:?}\n{}",
-            plain.failed.keys().collect::<Vec<_>>(),
+            baseline.failed.keys().collect::<Vec<_>>(),
             failed.collect::<String>()
         );
     }
-    if !left_out.is_empty() {
-        println!("left out for want of time: {}", left_out.join(", "));
+    if !skipped.is_empty() {
+        println!("left out for want of time: {}", skipped.join(", "));
     }
     if !missed.is_empty() {
         println!("NOT FOUND: {}", missed.join(", "));
-    } else if left_out.is_empty() {
+    } else if skipped.is_empty() {
         println!("every planted bug that was looked for is found");
     }
-    Ok(missed.is_empty() && plain.failed.is_empty())
+    Ok(missed.is_empty() && baseline.failed.is_empty())
 }
 
-fn line(bug: Bug, found: &Found) -> String {
+fn summary_line(mutant: Bug, found: &Detections) -> String {
     let by: Vec<String> = found
-        .by
+        .by_invariant
         .iter()
         .map(|(invariant, times)| format!("{invariant} {times}"))
         .collect();
@@ -117,45 +118,56 @@ fn line(bug: Bug, found: &Found) -> String {
     };
     format!(
         "{:<26} found in {:>2} of {:>2} seeds{which}",
-        bug.name(),
+        mutant.name(),
         found.seeds.len(),
         found.runs,
     )
 }
 
 /// The bugs that are asked for. If only a few, they are drawn from those that some seed is known to find.
-fn bugs(search: &Search, known: &BTreeMap<&str, Vec<u64>>) -> anyhow::Result<Vec<Bug>> {
+fn select_mutants(
+    search: &MutantSearch,
+    known: &BTreeMap<&str, Vec<u64>>,
+) -> anyhow::Result<Vec<Bug>> {
     let only = search.only.as_deref();
-    let mut bugs: Vec<Bug> = Bug::ALL
+    let mut mutants: Vec<Bug> = Bug::ALL
         .iter()
         .copied()
-        .filter(|bug| only.is_none_or(|only| bug.name() == only))
+        .filter(|mutant| only.is_none_or(|only| mutant.name() == only))
         .collect();
-    if bugs.is_empty() {
+    if mutants.is_empty() {
         bail!("no bug is called '{}'", only.unwrap_or_default());
     }
     if let Some((few, revision)) = &search.few {
-        let id = fresh::commit(revision)?;
+        let id = fresh::resolve_commit(revision)?;
         println!("{few} bugs drawn from commit {id}");
-        bugs.retain(|bug| known.get(bug.name()).is_some_and(|seeds| !seeds.is_empty()));
-        let mut drawn: Vec<(u64, Bug)> = Numbers::of(&id).zip(bugs).collect();
+        mutants.retain(|mutant| {
+            known
+                .get(mutant.name())
+                .is_some_and(|seeds| !seeds.is_empty())
+        });
+        let mut drawn: Vec<(u64, Bug)> = CommitRng::new(&id).zip(mutants).collect();
         drawn.sort_by_key(|(number, _)| *number);
-        bugs = drawn.into_iter().map(|(_, bug)| bug).take(*few).collect();
+        mutants = drawn
+            .into_iter()
+            .map(|(_, mutant)| mutant)
+            .take(*few)
+            .collect();
     }
-    Ok(bugs)
+    Ok(mutants)
 }
 
 /// Seeds that are known to find bugs, by the bug's name.
-fn known() -> anyhow::Result<BTreeMap<&'static str, Vec<u64>>> {
+fn known_seeds() -> anyhow::Result<BTreeMap<&'static str, Vec<u64>>> {
     let mut known: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    for line in KNOWN.lines().filter(|line| !line.starts_with('#')) {
+    for line in KNOWN_SEEDS.lines().filter(|line| !line.starts_with('#')) {
         let mut words = line.split_whitespace();
         let Some(name) = words.next() else {
             continue;
         };
         let seeds = words.map(str::parse).collect::<Result<Vec<u64>, _>>();
-        match (Bug::ALL.iter().find(|bug| bug.name() == name), seeds) {
-            (Some(bug), Ok(seeds)) => known.insert(bug.name(), seeds),
+        match (Bug::ALL.iter().find(|mutant| mutant.name() == name), seeds) {
+            (Some(mutant), Ok(seeds)) => known.insert(mutant.name(), seeds),
             (None, _) | (_, Err(_)) => {
                 bail!("mutants.txt: '{line}' does not begin with a bug and go on with seeds")
             }
@@ -165,19 +177,19 @@ fn known() -> anyhow::Result<BTreeMap<&'static str, Vec<u64>>> {
 }
 
 /// Some seeds of each kind.
-fn usual_seeds() -> Vec<u64> {
-    let kinds = [
+fn default_seeds() -> Vec<u64> {
+    let families = [
         (1, 4),
-        (QUEUES, 4),
-        (METADATA, 3),
-        (LEADERS, 2),
-        (UPGRADES, 1),
-        (INSPECTIONS, 1),
-        (BRIEF, 4),
-        (RULES, 4),
-        (VOTERS, 1),
+        (QUEUE_SEEDS, 4),
+        (METADATA_SEEDS, 3),
+        (LEADER_SEEDS, 2),
+        (UPGRADE_SEEDS, 1),
+        (INSPECTION_SEEDS, 1),
+        (SHORT_SEEDS, 4),
+        (SETTINGS_SEEDS, 4),
+        (VOTER_SEEDS, 1),
     ];
-    kinds
+    families
         .iter()
         .flat_map(|(first, count)| *first..first + count)
         .collect()
@@ -185,21 +197,21 @@ fn usual_seeds() -> Vec<u64> {
 
 /// How seeds go without a bug.
 #[derive(Default)]
-struct Plain {
+struct Baseline {
     passed: Vec<u64>,
     failed: BTreeMap<u64, String>,
 }
 
-fn look_for(
-    bug: Bug,
+fn test_mutant(
+    mutant: Bug,
     seeds: &[u64],
-    search: &Search,
-    plain: &mut Plain,
-    found: &mut Found,
+    search: &MutantSearch,
+    baseline: &mut Baseline,
+    found: &mut Detections,
 ) -> anyhow::Result<()> {
     let (next, found) = (Mutex::new(seeds.iter()), Mutex::new(found));
-    let plain = Mutex::new(plain);
-    at_once(search.jobs, || {
+    let baseline = Mutex::new(baseline);
+    in_parallel(search.jobs, || {
         loop {
             if search.short && !lock(&found).seeds.is_empty() {
                 return Ok(());
@@ -207,29 +219,35 @@ fn look_for(
             let Some(&seed) = lock(&next).next() else {
                 return Ok(());
             };
-            let unknown = {
-                let plain = lock(&plain);
-                if plain.failed.contains_key(&seed) {
+            let needs_baseline = {
+                let baseline = lock(&baseline);
+                if baseline.failed.contains_key(&seed) {
                     continue;
                 }
-                !plain.passed.contains(&seed)
+                !baseline.passed.contains(&seed)
             };
-            if unknown {
-                let Done { broken, text, .. } = done(seed, &mut own_process("one", seed, None)?)?;
-                let mut plain = lock(&plain);
+            if needs_baseline {
+                let SeedResult {
+                    violated: broken,
+                    text,
+                    ..
+                } = run_child(seed, &mut child_command("one", seed, None)?)?;
+                let mut baseline = lock(&baseline);
                 if broken.is_some() {
-                    plain.failed.insert(seed, text);
+                    baseline.failed.insert(seed, text);
                     continue;
                 }
-                plain.passed.push(seed);
+                baseline.passed.push(seed);
             }
-            let mut process = own_process("one", seed, None)?;
-            let Done { broken, .. } = done(seed, process.env(VARIABLE, bug.name()))?;
+            let mut process = child_command("one", seed, None)?;
+            let SeedResult {
+                violated: broken, ..
+            } = run_child(seed, process.env(VARIABLE, mutant.name()))?;
             let mut found = lock(&found);
             found.runs += 1;
             if let Some(invariant) = broken {
                 found.seeds.push(seed);
-                *found.by.entry(invariant).or_default() += 1;
+                *found.by_invariant.entry(invariant).or_default() += 1;
             }
         }
     })?;

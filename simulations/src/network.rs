@@ -20,18 +20,18 @@ use warren_transport::{Network, SimNetwork};
 #[derive(Clone, Default)]
 pub(crate) struct HostNetwork {
     open: Arc<Mutex<Vec<Arc<Socket>>>>,
-    garble: Garble,
+    garble: GarbleRng,
 }
 
 /// The generator that garbles sent packets, if they are garbled.
-type Garble = Arc<Mutex<Option<StdRng>>>;
+type GarbleRng = Arc<Mutex<Option<StdRng>>>;
 
 /// How often a packet is sent twice.
-const DOUBLED: f64 = 0.1;
+const DUPLICATE_PROBABILITY: f64 = 0.1;
 /// How often it is held back, and comes behind later ones.
-const LATE: f64 = 0.1;
+const DELAY_PROBABILITY: f64 = 0.1;
 /// For how long at most.
-const LATE_MS: u64 = 60;
+const MAX_DELAY_MS: u64 = 60;
 
 impl HostNetwork {
     /// From now on packets are doubled and delayed, or not any more.
@@ -77,11 +77,11 @@ impl Network for HostNetwork {
 struct Socket {
     local: SocketAddr,
     inner: Mutex<Option<Arc<dyn AsyncUdpSocket>>>,
-    garble: Garble,
+    garble: GarbleRng,
 }
 
 /// A packet that is held back.
-struct Late {
+struct DelayedPacket {
     destination: SocketAddr,
     contents: Vec<u8>,
     segment_size: Option<usize>,
@@ -97,23 +97,25 @@ impl Socket {
     }
 
     /// How often a packet goes out now, and in how many milliseconds once more.
-    fn fate(&self) -> (u32, Option<u64>) {
+    fn plan_send(&self) -> (u32, Option<u64>) {
         let mut garble = self.garble.lock();
         let Some(rng) = garble.as_mut() else {
             return (1, None);
         };
-        let late = rng.random_bool(LATE).then(|| rng.random_range(1..LATE_MS));
+        let late = rng
+            .random_bool(DELAY_PROBABILITY)
+            .then(|| rng.random_range(1..MAX_DELAY_MS));
         let now = if late.is_some() {
             0
         } else {
-            1 + u32::from(rng.random_bool(DOUBLED))
+            1 + u32::from(rng.random_bool(DUPLICATE_PROBABILITY))
         };
         (now, late)
     }
 
-    fn send_late(&self, transmit: &Transmit<'_>, after_ms: u64) -> io::Result<()> {
+    fn send_delayed(&self, transmit: &Transmit<'_>, after_ms: u64) -> io::Result<()> {
         let socket = self.get()?;
-        let late = Late {
+        let late = DelayedPacket {
             destination: transmit.destination,
             contents: transmit.contents.to_vec(),
             segment_size: transmit.segment_size,
@@ -140,9 +142,9 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let (now, late) = self.fate();
+        let (now, late) = self.plan_send();
         if let Some(after_ms) = late {
-            self.send_late(transmit, after_ms)?;
+            self.send_delayed(transmit, after_ms)?;
         }
         for _ in 0..now {
             self.get()?.try_send(transmit)?;

@@ -1,27 +1,27 @@
 //! An operator's actions on a queue, which clients ask for.
 //!
-//! Flow: an [`Errand`] goes to a node as an order, since it needs that host's clock and sockets.
+//! Flow: an [`OperatorRequest`] goes to a node as an order, since it needs that host's clock and sockets.
 //! There it calls what the HTTP API would call.
 
-use crate::client::Failure;
-use crate::cluster::{Cluster, Order};
+use crate::client::ClientError;
+use crate::cluster::{Cluster, NodeCommand};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_model::Command;
 use warren_model::command::{ApplyTo, Policy};
 use warren_node::Node;
-use warren_node::audit::Who;
-use warren_node::shelves::{self, Bookmark, Walk};
+use warren_node::audit::Actor;
+use warren_node::shelves::{self, Bookmark, QueueBrowser};
 use warren_protocol::OwnedTable;
-use warren_queue::calls::Shelf;
+use warren_queue::calls::MessageSet;
 
 /// An operator waits so long for an answer. The action may still take effect later.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ACTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An action that may be repeated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Action {
+pub(crate) enum OperatorAction {
     Pause,
     Resume,
     /// Returns parked messages to their queue.
@@ -33,9 +33,9 @@ pub(crate) enum Action {
 
 /// An action on its way to a node.
 #[derive(Clone, Debug)]
-pub(crate) struct Errand {
+pub(crate) struct OperatorRequest {
     queue: String,
-    action: Action,
+    action: OperatorAction,
     done: mpsc::UnboundedSender<()>,
 }
 
@@ -44,44 +44,44 @@ pub(crate) async fn operate(
     cluster: &Cluster,
     node: usize,
     queue: &str,
-    action: Action,
-) -> Result<(), Failure> {
-    let (done, mut answer) = mpsc::unbounded_channel();
-    let errand = Errand {
+    action: OperatorAction,
+) -> Result<(), ClientError> {
+    let (done, mut completion) = mpsc::unbounded_channel();
+    let request = OperatorRequest {
         queue: queue.to_owned(),
         action,
         done,
     };
-    cluster.order(node, Order::Operate(errand));
-    let answered = tokio::time::timeout(PATIENCE, answer.recv()).await;
-    answered.ok().flatten().ok_or(Failure::TimedOut)
+    cluster.send_command(node, NodeCommand::Operate(request));
+    let completed = tokio::time::timeout(ACTION_TIMEOUT, completion.recv()).await;
+    completed.ok().flatten().ok_or(ClientError::TimedOut)
 }
 
-impl Errand {
+impl OperatorRequest {
     /// Runs on the node's host. A failure has no answer.
     pub(crate) async fn run(self, node: Arc<Node>) {
-        if self.act(&node).await.is_some() {
+        if self.perform(&node).await.is_some() {
             // The client may have given up.
             let _ = self.done.send(());
         }
     }
 
-    async fn act(&self, node: &Arc<Node>) -> Option<()> {
-        let who = Who {
+    async fn perform(&self, node: &Arc<Node>) -> Option<()> {
+        let actor = Actor {
             user: "guest".into(),
-            ..Who::default()
+            ..Actor::default()
         };
-        let queue = shelves::find(node, &who, "/", &self.queue, true).ok()?;
+        let queue = shelves::find(node, &actor, "/", &self.queue, true).ok()?;
         match self.action {
-            Action::Pause => shelves::pause(node, queue, true).await.ok(),
-            Action::Resume => shelves::pause(node, queue, false).await.ok(),
-            Action::Unpark => {
-                let mut walk = Walk::new(node, queue, Shelf::Parked, Bookmark::START);
+            OperatorAction::Pause => shelves::pause(node, queue, true).await.ok(),
+            OperatorAction::Resume => shelves::pause(node, queue, false).await.ok(),
+            OperatorAction::Unpark => {
+                let mut walk = QueueBrowser::new(node, queue, MessageSet::Parked, Bookmark::START);
                 let parked = walk.next(u32::MAX).await.ok()?;
                 let positions = parked.iter().map(|found| found.cursor.position);
                 walk.unpark(positions.collect()).await.ok().map(drop)
             }
-            Action::SetTtl(ttl_ms) => {
+            OperatorAction::SetTtl(ttl_ms) => {
                 let command = Command::PutPolicy(Policy {
                     vhost: "/".into(),
                     operator: true,
@@ -91,7 +91,7 @@ impl Errand {
                     priority: 0,
                     definition: OwnedTable::new().put("message-ttl", ttl_ms).to_bytes(),
                 });
-                let proposed = node.metadata().propose(command, PATIENCE).await;
+                let proposed = node.metadata().propose(command, ACTION_TIMEOUT).await;
                 proposed.ok().map(drop)
             }
         }

@@ -2,70 +2,70 @@
 //!
 //! Swarm testing: each run has a part of the workloads and fault kinds switched off, since what is always on hides what only shows without it.
 
-use crate::faults::{Fault, Kind};
-use crate::workloads::{Take, Workload};
+use crate::faults::{Fault, FaultKind};
+use crate::workloads::{ConsumeMode, Workload};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
-use warren_node::ShardLogs;
+use warren_node::ShardLogLimits;
 
 /// Seeds from this one on are about replicated queues.
-pub const QUEUES: u64 = 1_000_000;
+pub const QUEUE_SEEDS: u64 = 1_000_000;
 /// Seeds from this one on are about the cluster's metadata.
-pub const METADATA: u64 = 2_000_000;
+pub const METADATA_SEEDS: u64 = 2_000_000;
 /// Seeds from this one on are about leaders that others take for dead.
-pub const LEADERS: u64 = 3_000_000;
+pub const LEADER_SEEDS: u64 = 3_000_000;
 /// Seeds from this one on are about clusters whose nodes are upgraded one after the other.
-pub const UPGRADES: u64 = 4_000_000;
+pub const UPGRADE_SEEDS: u64 = 4_000_000;
 /// Seeds from this one on are about what is asked of queues in use.
-pub const INSPECTIONS: u64 = 5_000_000;
+pub const INSPECTION_SEEDS: u64 = 5_000_000;
 /// Seeds from this one on are short, with a little of everything: many different runs in the time that one of the others takes.
-pub const BRIEF: u64 = 6_000_000;
+pub const SHORT_SEEDS: u64 = 6_000_000;
 /// Seeds from this one on are about the rules of queues, and short as well.
-pub const RULES: u64 = 7_000_000;
+pub const SETTINGS_SEEDS: u64 = 7_000_000;
 /// Among those, seeds from this one on try `x-consumer-disconnected-timeout` as well.
-const LOST_NODES: u64 = 7_500_000;
+const LOST_NODE_SEEDS: u64 = 7_500_000;
 /// And these kill nodes for so long that they are marked down.
-const LONG_KILLS: Range<u64> = 7_600_000..7_700_000;
+const LONG_KILL_SEEDS: Range<u64> = 7_600_000..7_700_000;
 /// Seeds from this one on are about shards with five voters, and short as well.
-pub const VOTERS: u64 = 8_000_000;
+pub const VOTER_SEEDS: u64 = 8_000_000;
 /// Seeds from this one on are about reads that find nothing. No fresh seed is drawn from here on.
-const MISSED_READS: u64 = 9_000_000;
+const MISSED_READ_SEEDS: u64 = 9_000_000;
 /// Seeds from this one on have very many shards, which makes them dear.
-const MANY_SHARDS: u64 = 10_000_000;
+const MANY_SHARD_SEEDS: u64 = 10_000_000;
 /// Seeds from this one on are about nodes that take each start for one on a copy.
-const COPIES: u64 = 11_000_000;
+const BACKUP_SEEDS: u64 = 11_000_000;
 /// The first seeds of each sort lack the latest kinds of faults, and so go on meaning what they meant.
-const LATEST: u64 = 100;
+const LEGACY_SEED_COUNT: u64 = 100;
 
 /// Faults that make shards change their leader, or that lose what is on its way to it.
-const CHANGING_LEADERS: [Kind; 11] = [
-    Kind::PowerLoss,
-    Kind::Kill,
-    Kind::Stop,
-    Kind::Partition,
-    Kind::Cut,
-    Kind::OneWay,
-    Kind::Hold,
-    Kind::Pause,
-    Kind::Loss,
-    Kind::SlowDisk,
-    Kind::Move,
+const LEADER_CHANGE_FAULTS: [FaultKind; 11] = [
+    FaultKind::PowerLoss,
+    FaultKind::Kill,
+    FaultKind::Stop,
+    FaultKind::Partition,
+    FaultKind::Cut,
+    FaultKind::OneWay,
+    FaultKind::Hold,
+    FaultKind::Pause,
+    FaultKind::Loss,
+    FaultKind::SlowDisk,
+    FaultKind::Move,
 ];
 
 /// Faults that part a leader from its majority and leave it running.
-const PARTING: [Kind; 3] = [Kind::Partition, Kind::OneWay, Kind::Hold];
+const ISOLATION_FAULTS: [FaultKind; 3] = [FaultKind::Partition, FaultKind::OneWay, FaultKind::Hold];
 
 /// Faults that give a shard another leader, in good order or not, and leave its queues' consumers on other nodes alone.
-const REPLACING_LEADERS: [Kind; 6] = [
-    Kind::PowerLoss,
-    Kind::Kill,
-    Kind::Stop,
-    Kind::Partition,
-    Kind::Hold,
-    Kind::Move,
+const LEADER_REPLACEMENT_FAULTS: [FaultKind; 6] = [
+    FaultKind::PowerLoss,
+    FaultKind::Kill,
+    FaultKind::Stop,
+    FaultKind::Partition,
+    FaultKind::Hold,
+    FaultKind::Move,
 ];
 
 /// Everything that is drawn before a run begins.
@@ -90,19 +90,19 @@ pub struct Options {
     /// Heartbeat that clients agree on, in seconds; 0: none.
     pub heartbeat_s: u16,
     /// How much of the shards' logs is kept.
-    pub logs: ShardLogs,
+    pub logs: ShardLogLimits,
     /// How much faster than the true time each node's clock runs.
     pub drifts: Vec<f64>,
     /// How likely a client cuts its connection in the middle of what it writes, at each write.
-    pub cuts: f64,
+    pub disconnect_probability: f64,
     /// How clients take messages from queues: one of these each time.
-    pub takes: Vec<Take>,
+    pub consume_modes: Vec<ConsumeMode>,
     /// How long consumers take over a message, in milliseconds: one of these each time. Slow ones have queues fill up.
-    pub slow_ms: Vec<u64>,
+    pub processing_times_ms: Vec<u64>,
     /// Everybody publishes to one queue and consumes from it.
     pub one_queue: bool,
     /// Kinds of faults of this run.
-    pub kinds: Vec<Kind>,
+    pub kinds: Vec<FaultKind>,
     /// The faults, in the order of their beginnings.
     pub faults: Vec<Fault>,
     /// How long clients work while faults strike, from when the cluster stands.
@@ -116,30 +116,30 @@ impl Options {
     /// tries see no kill. Lower seeds go on meaning what they meant.
     pub(crate) fn lost_node_weight(&self) -> usize {
         match self.seed {
-            seed if LONG_KILLS.contains(&seed) => 100,
-            LOST_NODES.. => 3,
-            ..LOST_NODES => 0,
+            seed if LONG_KILL_SEEDS.contains(&seed) => 100,
+            LOST_NODE_SEEDS.. => 3,
+            ..LOST_NODE_SEEDS => 0,
         }
     }
 
     /// How long a short run goes on once all is well again. Some rules of queues hold only in calm.
-    pub(crate) fn well(&self) -> Option<Duration> {
+    pub(crate) fn time_after_recovery(&self) -> Option<Duration> {
         match self.seed {
-            RULES..VOTERS => Some(Duration::from_secs(9)),
-            BRIEF.. => Some(Duration::from_secs(3)),
-            ..BRIEF => None,
+            SETTINGS_SEEDS..VOTER_SEEDS => Some(Duration::from_secs(9)),
+            SHORT_SEEDS.. => Some(Duration::from_secs(3)),
+            ..SHORT_SEEDS => None,
         }
     }
 
     /// Whether nodes take each start for one on a copy of their data.
     pub(crate) fn awaits_all(&self) -> bool {
-        self.seed >= COPIES
+        self.seed >= BACKUP_SEEDS
     }
 
     /// Nodes that there may be: those that found the cluster, and one that may join.
     #[must_use]
     pub fn hosts(&self) -> usize {
-        self.nodes + usize::from(self.kinds.contains(&Kind::Join))
+        self.nodes + usize::from(self.kinds.contains(&FaultKind::Join))
     }
 }
 
@@ -152,40 +152,45 @@ pub fn node_name(node: usize) -> String {
 impl Options {
     /// The options of a seed. Faults strike for `work`, or for as long as the seed says.
     #[must_use]
-    pub fn of(seed: u64, work: Option<Duration>) -> Self {
+    pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
         let options = match seed {
             // The faults that are drawn later would take a second node's disk.
-            COPIES.. => return Self::of_copies(seed, work).with_more_replicas(),
-            MANY_SHARDS.. => Self::of_many_shards(seed, work),
-            MISSED_READS.. => Self::of_missed_reads(seed, work),
-            VOTERS.. => Self::of_voters(seed, work),
-            RULES.. => Self::of_rules(seed, work),
-            BRIEF.. => Self::of_brief(seed, work),
-            INSPECTIONS.. => Self::of_inspections(seed, work),
-            UPGRADES.. => Self::of_upgrades(seed, work),
-            LEADERS.. => Self::of_leaders(seed, work),
-            METADATA.. => Self::of_metadata(seed, work),
-            QUEUES.. => Self::of_queues(seed, work),
-            ..QUEUES => Self::of_everything(seed, work),
+            BACKUP_SEEDS.. => return Self::backup_run(seed, work).with_more_replicas(),
+            MANY_SHARD_SEEDS.. => Self::many_shard_run(seed, work),
+            MISSED_READ_SEEDS.. => Self::missed_read_run(seed, work),
+            VOTER_SEEDS.. => Self::voter_run(seed, work),
+            SETTINGS_SEEDS.. => Self::settings_run(seed, work),
+            SHORT_SEEDS.. => Self::short_run(seed, work),
+            INSPECTION_SEEDS.. => Self::inspection_run(seed, work),
+            UPGRADE_SEEDS.. => Self::upgrade_run(seed, work),
+            LEADER_SEEDS.. => Self::leader_run(seed, work),
+            METADATA_SEEDS.. => Self::metadata_run(seed, work),
+            QUEUE_SEEDS.. => Self::queue_run(seed, work),
+            ..QUEUE_SEEDS => Self::general_run(seed, work),
         };
         options
-            .with_latest_faults()
+            .with_newer_faults()
             .with_slow_disks()
             .with_more_replicas()
     }
 
     /// In a part of the runs bits rot, and in a part clocks leap.
-    fn with_latest_faults(mut self) -> Self {
-        if self.seed % QUEUES < LATEST {
+    fn with_newer_faults(mut self) -> Self {
+        if self.seed % QUEUE_SEEDS < LEGACY_SEED_COUNT {
             return self;
         }
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x1a7e57);
-        let (rots, jumps) = (rng.random_bool(0.25), rng.random_bool(0.25));
+        let (corrupts, jumps) = (rng.random_bool(0.25), rng.random_bool(0.25));
         // A run takes the disk of one node at most.
-        let takes_disks = self.kinds.contains(&Kind::Wipe) || self.kinds.contains(&Kind::Leave);
-        let rots = usize::from(rots && !takes_disks && Kind::Rot.fits(self.nodes));
+        let loses_data =
+            self.kinds.contains(&FaultKind::Wipe) || self.kinds.contains(&FaultKind::Leave);
+        let corruptions =
+            usize::from(corrupts && !loses_data && FaultKind::Corruption.fits(self.nodes));
         let jumps = if jumps { rng.random_range(1..=8) } else { 0 };
-        for (kind, times) in [(Kind::Rot, rots), (Kind::Jump, jumps)] {
+        for (kind, times) in [
+            (FaultKind::Corruption, corruptions),
+            (FaultKind::Jump, jumps),
+        ] {
             for _ in 0..times {
                 let (faults, nodes) = (&mut self.faults, self.nodes);
                 if crate::faults::plan_one(&mut rng, faults, kind, nodes, self.work)
@@ -201,12 +206,12 @@ impl Options {
     /// In a part of the runs somebody puts a backup of a node's disk back.
     fn with_older_disk(mut self) -> Self {
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x01dd15c);
-        let takes_disks = [Kind::Wipe, Kind::Leave, Kind::Rot]
+        let loses_data = [FaultKind::Wipe, FaultKind::Leave, FaultKind::Corruption]
             .iter()
             .any(|kind| self.kinds.contains(kind));
-        let (kind, nodes) = (Kind::OlderDisk, self.nodes);
+        let (kind, nodes) = (FaultKind::OlderDisk, self.nodes);
         if rng.random_bool(0.25)
-            && !takes_disks
+            && !loses_data
             && kind.fits(nodes)
             && crate::faults::plan_one(&mut rng, &mut self.faults, kind, nodes, self.work)
         {
@@ -219,7 +224,7 @@ impl Options {
     /// may be lost and may be committed.
     fn with_more_replicas(mut self) -> Self {
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x5e7);
-        if self.nodes == 5 && self.seed % QUEUES >= LATEST && rng.random_bool(0.5) {
+        if self.nodes == 5 && self.seed % QUEUE_SEEDS >= LEGACY_SEED_COUNT && rng.random_bool(0.5) {
             self.replicas = Some(5);
         }
         self
@@ -228,8 +233,8 @@ impl Options {
     /// In a part of the runs all disks are very slow for a while.
     fn with_slow_disks(mut self) -> Self {
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x510d);
-        if self.seed % QUEUES >= LATEST && rng.random_bool(0.2) {
-            let (kind, faults) = (Kind::SlowDisks, &mut self.faults);
+        if self.seed % QUEUE_SEEDS >= LEGACY_SEED_COUNT && rng.random_bool(0.2) {
+            let (kind, faults) = (FaultKind::SlowDisks, &mut self.faults);
             if crate::faults::plan_one(&mut rng, faults, kind, self.nodes, self.work) {
                 self.kinds.push(kind);
             }
@@ -237,7 +242,7 @@ impl Options {
         self
     }
 
-    fn of_everything(seed: u64, work: Option<Duration>) -> Self {
+    fn general_run(seed: u64, work: Option<Duration>) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let drawn = Duration::from_secs(rng.random_range(15..50));
         let work = work.unwrap_or(drawn);
@@ -248,7 +253,7 @@ impl Options {
             // Packets overtake each other within this: much more, and QUIC takes all the time for lost what is only late.
             latency_min + Duration::from_millis(*pick(&mut rng, &[1, 2, 5, 10])),
         );
-        let mut kinds: Vec<Kind> = Kind::ALL
+        let mut kinds: Vec<FaultKind> = FaultKind::ALL
             .iter()
             .copied()
             .filter(|kind| !kind.is_drawn_later())
@@ -258,12 +263,12 @@ impl Options {
         // Options added later draw from a generator of their own, so that seeds go on meaning what
         // they meant.
         let mut later = StdRng::seed_from_u64(seed ^ 0x1a7e);
-        let leaves = later.random_bool(0.2) && Kind::Leave.fits(nodes);
+        let leaves = later.random_bool(0.2) && FaultKind::Leave.fits(nodes);
         if leaves
-            && !kinds.contains(&Kind::Wipe)
-            && crate::faults::plan_one(&mut later, &mut faults, Kind::Leave, nodes, work)
+            && !kinds.contains(&FaultKind::Wipe)
+            && crate::faults::plan_one(&mut later, &mut faults, FaultKind::Leave, nodes, work)
         {
-            kinds.push(Kind::Leave);
+            kinds.push(FaultKind::Leave);
         }
         Self {
             seed,
@@ -279,14 +284,14 @@ impl Options {
             workloads: workloads(&mut rng),
             think: Duration::from_millis(*pick(&mut rng, &[5, 20, 100, 300])),
             heartbeat_s: *pick(&mut rng, &[0, 2, 10]),
-            logs: ShardLogs {
+            logs: ShardLogLimits {
                 checkpoint_bytes: *pick(&mut rng, &[2 << 10, 32 << 10, 256 << 10, 16 << 20]),
                 log_bytes_max: *pick(&mut rng, &[64 << 10, 256 << 10, 1 << 20, 64 << 20]),
             },
             drifts: drifts(&mut rng, nodes),
-            cuts: *pick(&mut rng, &[0.0, 0.0, 0.0, 0.001, 0.01]),
-            takes: takes(&mut StdRng::seed_from_u64(seed ^ 0x7a4e)),
-            slow_ms: vec![0],
+            disconnect_probability: *pick(&mut rng, &[0.0, 0.0, 0.0, 0.001, 0.01]),
+            consume_modes: draw_consume_modes(&mut StdRng::seed_from_u64(seed ^ 0x7a4e)),
+            processing_times_ms: vec![0],
             one_queue: false,
             kinds,
             faults,
@@ -298,7 +303,7 @@ impl Options {
 
 impl Options {
     /// A run that is all about replicated queues: few shards, many who publish and take, and faults close to each other that make leaders change.
-    fn of_queues(seed: u64, work: Option<Duration>) -> Self {
+    fn queue_run(seed: u64, work: Option<Duration>) -> Self {
         use Workload::{Consume, Publish};
         let mut rng = StdRng::seed_from_u64(seed);
         let drawn = Duration::from_secs(rng.random_range(10..25));
@@ -309,12 +314,12 @@ impl Options {
             latency_min,
             latency_min + Duration::from_millis(*pick(&mut rng, &[1, 2, 10])),
         );
-        let kinds: Vec<Kind> = CHANGING_LEADERS
+        let kinds: Vec<FaultKind> = LEADER_CHANGE_FAULTS
             .iter()
             .copied()
             .filter(|_| rng.random_bool(0.5))
             .collect();
-        let faults = busiest(&mut rng, &kinds, nodes, work);
+        let faults = busiest_schedule(&mut rng, &kinds, nodes, work);
         let workloads = std::iter::repeat_n(Publish, rng.random_range(1..=3))
             .chain(std::iter::repeat_n(Consume, rng.random_range(2..=5)))
             .collect();
@@ -328,14 +333,15 @@ impl Options {
             workloads,
             think: Duration::from_millis(*pick(&mut rng, &[5, 20, 100])),
             heartbeat_s: *pick(&mut rng, &[0, 2, 10]),
-            logs: ShardLogs {
+            logs: ShardLogLimits {
                 checkpoint_bytes: *pick(&mut rng, &[2 << 10, 32 << 10, 16 << 20]),
                 log_bytes_max: *pick(&mut rng, &[64 << 10, 1 << 20, 64 << 20]),
             },
             drifts: drifts(&mut rng, nodes),
-            cuts: *pick(&mut rng, &[0.0, 0.0, 0.001, 0.01]),
-            takes: takes(&mut rng),
-            slow_ms: pick(&mut rng, &[&[0][..], &[0, 0, 10, 50], &[20, 50, 200]]).to_vec(),
+            disconnect_probability: *pick(&mut rng, &[0.0, 0.0, 0.001, 0.01]),
+            consume_modes: draw_consume_modes(&mut rng),
+            processing_times_ms: pick(&mut rng, &[&[0][..], &[0, 0, 10, 50], &[20, 50, 200]])
+                .to_vec(),
             one_queue: false,
             kinds,
             faults,
@@ -345,18 +351,18 @@ impl Options {
     }
 
     /// A run that is all about metadata: many changes at once, through leaders that lose their majority while they are proposed.
-    fn of_metadata(seed: u64, work: Option<Duration>) -> Self {
+    fn metadata_run(seed: u64, work: Option<Duration>) -> Self {
         use Workload::{Contend, Exclusive, Topology};
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut options = Self::of_queues(seed, work);
+        let mut options = Self::queue_run(seed, work);
         options.shards = 1;
         let also = options
             .kinds
             .iter()
             .copied()
             .filter(|_| rng.random_bool(0.3));
-        options.kinds = PARTING.into_iter().chain(also).collect();
-        options.faults = busiest(&mut rng, &options.kinds, options.nodes, options.work);
+        options.kinds = ISOLATION_FAULTS.into_iter().chain(also).collect();
+        options.faults = busiest_schedule(&mut rng, &options.kinds, options.nodes, options.work);
         options.workloads = (0..rng.random_range(4..=7))
             .map(|_| *pick(&mut rng, &[Contend, Contend, Topology, Exclusive]))
             .collect();
@@ -366,77 +372,79 @@ impl Options {
 
     /// A run whose leaders are parted from the others, one at a time and for long, while queues are full, and some consumers slow: what two that both take
     /// themselves for a shard's leader would deliver shows.
-    fn of_leaders(seed: u64, work: Option<Duration>) -> Self {
+    fn leader_run(seed: u64, work: Option<Duration>) -> Self {
         use Workload::{Consume, Publish};
-        let mut options = Self::of_queues(seed, work);
+        let mut options = Self::queue_run(seed, work);
         let mut rng = StdRng::seed_from_u64(seed);
         let drawn = Duration::from_secs(rng.random_range(25..45));
         options.work = work.unwrap_or(drawn);
         options.shards = 1;
-        let kinds = PARTING.iter().filter(|_| rng.random_bool(0.6));
+        let kinds = ISOLATION_FAULTS.iter().filter(|_| rng.random_bool(0.6));
         options.kinds = kinds.copied().collect();
         let (kinds, nodes) = (&options.kinds, options.nodes);
-        options.faults = crate::faults::plan_apart(&mut rng, kinds, nodes, options.work);
+        options.faults = crate::faults::plan_sequential(&mut rng, kinds, nodes, options.work);
         options.workloads = std::iter::repeat_n(Publish, rng.random_range(2..=3))
             .chain(std::iter::repeat_n(Consume, rng.random_range(5..=8)))
             .collect();
         options.think = Duration::from_millis(*pick(&mut rng, &[5, 20]));
-        options.takes = vec![Take::Acknowledged];
+        options.consume_modes = vec![ConsumeMode::ManualAck];
         // The queue fills up, and the consumers of one leader get ahead of the other's.
-        options.slow_ms = vec![20, 200, 400];
+        options.processing_times_ms = vec![20, 200, 400];
         options.one_queue = true;
         options
     }
 
     /// A run with whatever there is, whose nodes begin as an older release and are upgraded one after the other.
-    fn of_upgrades(seed: u64, work: Option<Duration>) -> Self {
-        let mut options = Self::of_everything(seed, work);
+    fn upgrade_run(seed: u64, work: Option<Duration>) -> Self {
+        let mut options = Self::general_run(seed, work);
         let mut rng = StdRng::seed_from_u64(seed ^ 0x1e7e1);
         let (faults, nodes) = (&mut options.faults, options.nodes);
         crate::faults::plan_upgrades(&mut rng, faults, nodes, options.work);
-        options.kinds.push(Kind::Upgrade);
+        options.kinds.push(FaultKind::Upgrade);
         options
     }
 
     /// A run whose clients ask about queues in use, at another node than their consumers', while leaders come and go.
-    fn of_inspections(seed: u64, work: Option<Duration>) -> Self {
+    fn inspection_run(seed: u64, work: Option<Duration>) -> Self {
         use Workload::{Consume, Inspect, Publish};
-        let mut options = Self::of_queues(seed, work);
+        let mut options = Self::queue_run(seed, work);
         let mut rng = StdRng::seed_from_u64(seed);
         let drawn = Duration::from_secs(rng.random_range(15..30));
         options.work = work.unwrap_or(drawn);
         options.shards = rng.random_range(1..=2);
-        let kinds = REPLACING_LEADERS.iter().filter(|_| rng.random_bool(0.6));
+        let kinds = LEADER_REPLACEMENT_FAULTS
+            .iter()
+            .filter(|_| rng.random_bool(0.6));
         options.kinds = kinds.copied().collect();
         let (kinds, nodes) = (&options.kinds, options.nodes);
-        options.faults = crate::faults::plan_close(&mut rng, kinds, nodes, options.work);
+        options.faults = crate::faults::plan_frequent(&mut rng, kinds, nodes, options.work);
         let others = *pick(&mut rng, &[0, 0, 1]);
         options.workloads = std::iter::repeat_n(Inspect, rng.random_range(3..=5))
             .chain(std::iter::repeat_n(Publish, others))
             .chain(std::iter::repeat_n(Consume, others))
             .collect();
         options.think = Duration::from_millis(*pick(&mut rng, &[5, 20, 50]));
-        options.cuts = *pick(&mut rng, &[0.0, 0.0, 0.0, 0.001]);
+        options.disconnect_probability = *pick(&mut rng, &[0.0, 0.0, 0.0, 0.001]);
         options
     }
 
     /// A run whose clients try the rules of queues while leaders come and go.
-    fn of_rules(seed: u64, work: Option<Duration>) -> Self {
+    fn settings_run(seed: u64, work: Option<Duration>) -> Self {
         let mut options = Self {
             // A queue and its dead-letter queue are mostly led apart.
             shards: 3,
             workloads: vec![Workload::Rules; 8],
-            ..Self::of_inspections(seed, Some(work.unwrap_or(Duration::from_secs(15))))
+            ..Self::inspection_run(seed, Some(work.unwrap_or(Duration::from_secs(15))))
         };
-        if LONG_KILLS.contains(&seed) {
-            options.strike_apart(Kind::Kill);
+        if LONG_KILL_SEEDS.contains(&seed) {
+            options.use_sequential_faults(FaultKind::Kill);
         }
         options
     }
 
     /// A run whose one shard has five voters that are split again and again, so that entries which
     /// two of them have are overwritten on one, and committed all the same.
-    fn of_voters(seed: u64, work: Option<Duration>) -> Self {
+    fn voter_run(seed: u64, work: Option<Duration>) -> Self {
         let mut options = Self {
             nodes: 5,
             shards: 1,
@@ -444,22 +452,22 @@ impl Options {
             workloads: vec![Workload::Publish, Workload::Consume, Workload::Consume],
             think: Duration::from_millis(20),
             drifts: drifts(&mut StdRng::seed_from_u64(seed), 5),
-            ..Self::of_queues(seed, Some(work.unwrap_or(Duration::from_secs(14))))
+            ..Self::queue_run(seed, Some(work.unwrap_or(Duration::from_secs(14))))
         };
-        options.strike_apart(Kind::Split);
+        options.use_sequential_faults(FaultKind::Split);
         options
     }
 
     /// A run whose nodes do not find entries of the metadata that they are to apply.
-    fn of_missed_reads(seed: u64, work: Option<Duration>) -> Self {
-        let mut options = Self::of_metadata(seed, Some(work.unwrap_or(Duration::from_secs(14))));
-        options.strike_apart(Kind::MissedRead);
+    fn missed_read_run(seed: u64, work: Option<Duration>) -> Self {
+        let mut options = Self::metadata_run(seed, Some(work.unwrap_or(Duration::from_secs(14))));
+        options.use_sequential_faults(FaultKind::MissedRead);
         options
     }
 
     /// A run without faults whose nodes lead more shards than the 128 operations that tokio lets a
     /// task do in a turn: one task sends the heartbeats of all.
-    fn of_many_shards(seed: u64, work: Option<Duration>) -> Self {
+    fn many_shard_run(seed: u64, work: Option<Duration>) -> Self {
         Self {
             shards: 450,
             think: Duration::from_millis(300),
@@ -469,39 +477,39 @@ impl Options {
 
     /// A short run about queues in which copies of one node's disk are put back, whatever else is
     /// going on, and however little they lack.
-    fn of_copies(seed: u64, work: Option<Duration>) -> Self {
+    fn backup_run(seed: u64, work: Option<Duration>) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0xc091e5);
-        let mut options = Self::of_queues(seed, Some(work.unwrap_or(Duration::from_secs(14))));
+        let mut options = Self::queue_run(seed, Some(work.unwrap_or(Duration::from_secs(14))));
         options.think = Duration::from_millis(*pick(&mut rng, &[10, 30]));
         options.workloads.push(Workload::Topology);
-        crate::faults::plan_copies(&mut rng, &mut options.faults, options.nodes, options.work);
-        options.kinds.push(Kind::OlderDisk);
+        crate::faults::plan_restores(&mut rng, &mut options.faults, options.nodes, options.work);
+        options.kinds.push(FaultKind::OlderDisk);
         options
     }
 
     /// The run's faults are of one kind, one at a time, and long.
-    fn strike_apart(&mut self, kind: Kind) {
+    fn use_sequential_faults(&mut self, kind: FaultKind) {
         let mut rng = StdRng::seed_from_u64(self.seed);
         self.kinds = vec![kind];
-        self.faults = crate::faults::plan_apart(&mut rng, &self.kinds, self.nodes, self.work);
+        self.faults = crate::faults::plan_sequential(&mut rng, &self.kinds, self.nodes, self.work);
     }
 
     /// A short run with one client of a sort at most, few shards, and faults close to each other.
-    fn of_brief(seed: u64, work: Option<Duration>) -> Self {
+    fn short_run(seed: u64, work: Option<Duration>) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0xb21ef);
         let drawn = Duration::from_secs(rng.random_range(5..14));
-        let mut options = Self::of_everything(seed, Some(work.unwrap_or(drawn)));
+        let mut options = Self::general_run(seed, Some(work.unwrap_or(drawn)));
         options.shards = rng.random_range(1..=3);
         options.kinds.retain(|kind| !kind.is_drawn_later());
         let (kinds, nodes) = (&options.kinds, options.nodes);
-        options.faults = busiest(&mut rng, kinds, nodes, options.work);
-        let mut sorts = Vec::new();
+        options.faults = busiest_schedule(&mut rng, kinds, nodes, options.work);
+        let mut distinct = Vec::new();
         for workload in options.workloads {
-            if !sorts.contains(&workload) {
-                sorts.push(workload);
+            if !distinct.contains(&workload) {
+                distinct.push(workload);
             }
         }
-        options.workloads = sorts;
+        options.workloads = distinct;
         // A client that does more in a moment shows little more, and takes the time of another run.
         options.think = Duration::from_millis(*pick(&mut rng, &[30, 100, 300]));
         options
@@ -523,14 +531,14 @@ impl Options {
             // Each publisher sends 4.5 messages on average, and then pauses for 45 ms on average.
             think: Duration::from_millis(70),
             heartbeat_s: 10,
-            logs: ShardLogs {
+            logs: ShardLogLimits {
                 checkpoint_bytes: 256 << 10,
                 log_bytes_max: 1 << 20,
             },
             drifts: vec![0.0; 4],
-            cuts: 0.0,
-            takes: vec![Take::Acknowledged],
-            slow_ms: vec![0],
+            disconnect_probability: 0.0,
+            consume_modes: vec![ConsumeMode::ManualAck],
+            processing_times_ms: vec![0],
             one_queue: false,
             kinds: Vec::new(),
             faults: Vec::new(),
@@ -541,10 +549,15 @@ impl Options {
 }
 
 /// The one of a few plans with the most to bear.
-fn busiest(rng: &mut StdRng, kinds: &[Kind], nodes: usize, work: Duration) -> Vec<Fault> {
+fn busiest_schedule(
+    rng: &mut StdRng,
+    kinds: &[FaultKind],
+    nodes: usize,
+    work: Duration,
+) -> Vec<Fault> {
     let mut plan = || crate::faults::plan(rng, kinds, nodes, work);
     let plans: Vec<Vec<Fault>> = (0..3).map(|_| plan()).collect();
-    let weight = |plan: &Vec<Fault>| plan.iter().map(|fault| fault.lasts).sum::<Duration>();
+    let weight = |plan: &Vec<Fault>| plan.iter().map(|fault| fault.duration).sum::<Duration>();
     plans.into_iter().max_by_key(weight).unwrap_or_default()
 }
 
@@ -556,15 +569,15 @@ fn drifts(rng: &mut StdRng, nodes: usize) -> Vec<f64> {
 }
 
 /// A third of the runs have acknowledgements only, as it excuses nothing; the others mix.
-fn takes(rng: &mut StdRng) -> Vec<Take> {
-    use Take::{Acknowledged, Given, OneByOne};
-    let of: [&[Take]; 6] = [
-        &[Acknowledged],
-        &[Acknowledged],
-        &[Acknowledged, Given],
-        &[Acknowledged, OneByOne],
-        &[Acknowledged, OneByOne, OneByOne],
-        &[Acknowledged, Given, OneByOne],
+fn draw_consume_modes(rng: &mut StdRng) -> Vec<ConsumeMode> {
+    use ConsumeMode::{Get, ManualAck, NoAck};
+    let of: [&[ConsumeMode]; 6] = [
+        &[ManualAck],
+        &[ManualAck],
+        &[ManualAck, NoAck],
+        &[ManualAck, Get],
+        &[ManualAck, Get, Get],
+        &[ManualAck, NoAck, Get],
     ];
     pick(rng, &of).to_vec()
 }
@@ -573,18 +586,18 @@ fn takes(rng: &mut StdRng) -> Vec<Take> {
 fn workloads(rng: &mut StdRng) -> Vec<Workload> {
     let mut all = Workload::ALL.to_vec();
     all.retain(|workload| !workload.is_drawn_later());
-    let mut sorts: Vec<Workload> = all
+    let mut distinct: Vec<Workload> = all
         .iter()
         .copied()
         .filter(|_| rng.random_bool(0.55))
         .collect();
-    if sorts.is_empty() {
-        sorts.push(*pick(rng, &all));
+    if distinct.is_empty() {
+        distinct.push(*pick(rng, &all));
     }
-    let clients = rng.random_range(3..=7).max(sorts.len());
-    let mut all = sorts.clone();
+    let clients = rng.random_range(3..=7).max(distinct.len());
+    let mut all = distinct.clone();
     while all.len() < clients {
-        all.push(*pick(rng, &sorts));
+        all.push(*pick(rng, &distinct));
     }
     if all.contains(&Workload::Consume) && !all.contains(&Workload::Publish) {
         all.push(Workload::Publish);
@@ -628,13 +641,13 @@ impl fmt::Display for Options {
         if drift > 0.0 {
             write!(f, ", clocks apart by {:.2} %", drift * 100.0)?;
         }
-        if self.cuts > 0.0 {
-            write!(f, ", cuts of {}", self.cuts)?;
+        if self.disconnect_probability > 0.0 {
+            write!(f, ", cuts of {}", self.disconnect_probability)?;
         }
-        if self.takes.contains(&Take::Given) {
+        if self.consume_modes.contains(&ConsumeMode::NoAck) {
             write!(f, ", some need not acknowledge")?;
         }
-        if self.takes.contains(&Take::OneByOne) {
+        if self.consume_modes.contains(&ConsumeMode::Get) {
             write!(f, ", some get one by one")?;
         }
         write!(f, ", {workloads}, {kinds}")

@@ -1,12 +1,12 @@
 //! The oracle: what everybody in a run has seen, and the first invariant that does not hold.
 //!
-//! Flow: nodes are looked at every few milliseconds ([`Oracle::look_at`]); clients tell what they ask for and what they are told. Both go on to the invariants.
+//! Flow: nodes are looked at every few milliseconds ([`Oracle::observe_node`]); clients tell what they ask for and what they are told. Both go on to the invariants.
 //! "Disturbed" is whatever may excuse a client's trouble: a fault's beginning or end, a change of the members, a lost lease. Invariants that hold in calm only
 //! ask how long ago the last one was.
 
 use crate::invariants::{
-    Breach, Calm, Declares, Digests, Exclusives, HashRing, Holds, Homes, Inspections, Levels,
-    Messages, Moves, Role, Rules, SeenShard,
+    Breach, Declares, Digests, Exclusives, HashRing, Homes, Inspections, Levels, Messages, Moves,
+    Role, SeenShard, SettingsChecker, SteadyState, UnackedTracker,
 };
 use crate::options::node_name;
 use crate::timeline::Timeline;
@@ -28,11 +28,11 @@ pub struct Violation {
     /// When.
     pub at: Duration,
     /// The observation that breaks it.
-    pub what: String,
+    pub description: String,
 }
 
 /// A leader that has lost its majority gives its term up within this time after that is back.
-const GIVING_UP: Duration = Duration::from_secs(1);
+const STEP_DOWN_DELAY: Duration = Duration::from_secs(1);
 
 /// A handle of the run's oracle.
 #[derive(Clone)]
@@ -44,15 +44,15 @@ struct Inner {
     timeline: Timeline,
     /// Simulated time as of the latest step, for those outside of the hosts.
     clock: Cell<Duration>,
-    state: RefCell<State>,
+    state: RefCell<OracleState>,
 }
 
 /// Everything known.
-pub(crate) struct State {
+pub(crate) struct OracleState {
     violation: Option<Violation>,
     phase: Phase,
-    nodes: Vec<Seen>,
-    disturbed: Duration,
+    nodes: Vec<ObservedNode>,
+    last_disturbance: Duration,
     publishers: u32,
     clients_done: usize,
     operations: u64,
@@ -62,9 +62,9 @@ pub(crate) struct State {
     pub(crate) homes: Homes,
     pub(crate) ring: HashRing,
     pub(crate) exclusives: Exclusives,
-    pub(crate) holds: Holds,
+    pub(crate) holds: UnackedTracker,
     pub(crate) inspections: Inspections,
-    pub(crate) calm: Calm,
+    pub(crate) steady_state: SteadyState,
     pub(crate) moves: Moves,
     /// Nodes that have served a client since the last fault.
     served: BTreeSet<usize>,
@@ -91,15 +91,15 @@ pub enum Phase {
 
 /// The known state of a node.
 #[derive(Default)]
-struct Seen {
+struct ObservedNode {
     node: Option<Arc<Node>>,
     starts: u64,
     /// When its process was last started or ended, or it was paused or went on.
-    changed: Duration,
+    changed_at: Duration,
     /// Until when a fault of the node, or of one of its links, lasts.
-    faulted: Duration,
+    faulted_until: Duration,
     /// When its process was last killed.
-    killed: Option<Duration>,
+    killed_at: Option<Duration>,
     paused: bool,
     routes: bool,
     /// Since its process began.
@@ -107,16 +107,16 @@ struct Seen {
     epoch: u64,
     /// The table's index when it was last looked at.
     index: Option<u64>,
-    looks: u64,
+    observations: u64,
 }
 
 impl Oracle {
     pub(crate) fn new(nodes: usize, timeline: Timeline) -> Self {
-        let state = State {
+        let state = OracleState {
             violation: None,
             phase: Phase::Forming,
-            nodes: (0..nodes).map(|_| Seen::default()).collect(),
-            disturbed: Duration::ZERO,
+            nodes: (0..nodes).map(|_| ObservedNode::default()).collect(),
+            last_disturbance: Duration::ZERO,
             publishers: 0,
             clients_done: 0,
             operations: 0,
@@ -126,9 +126,9 @@ impl Oracle {
             homes: Homes,
             ring: HashRing::default(),
             exclusives: Exclusives::default(),
-            holds: Holds::default(),
+            holds: UnackedTracker::default(),
             inspections: Inspections::default(),
-            calm: Calm::default(),
+            steady_state: SteadyState::default(),
             moves: Moves::default(),
             served: BTreeSet::new(),
             drained: false,
@@ -143,7 +143,7 @@ impl Oracle {
         }
     }
 
-    pub(crate) fn state(&self) -> RefMut<'_, State> {
+    pub(crate) fn state(&self) -> RefMut<'_, OracleState> {
         self.inner.state.borrow_mut()
     }
 
@@ -154,49 +154,49 @@ impl Oracle {
     }
 
     /// The simulation has come this far.
-    pub(crate) fn stepped(&self, to: Duration) {
+    pub(crate) fn set_time(&self, to: Duration) {
         self.inner.clock.set(to);
-        crate::wall_clock::stepped(to);
-        self.inner.timeline.stepped(to);
+        crate::wall_clock::set_time(to);
+        self.inner.timeline.set_time(to);
     }
 
     /// Adds to the timeline.
-    pub fn note(&self, source: &str, text: impl fmt::Display) {
-        self.inner.timeline.note(self.now(), source, text);
+    pub fn record(&self, source: &str, text: impl fmt::Display) {
+        self.inner.timeline.add_event(self.now(), source, text);
     }
 
     /// Adds to the timeline where everything is wanted.
     pub(crate) fn trace(&self, source: &str, text: impl fmt::Display) {
         if self.inner.timeline.is_detailed() {
-            self.note(source, text);
+            self.record(source, text);
         }
     }
 
     /// An invariant is broken. The first one is kept, and ends the run.
-    pub fn violated(&self, invariant: &'static str, what: impl fmt::Display) {
+    pub fn report_violation(&self, invariant: &'static str, description: impl fmt::Display) {
         let at = self.now();
         let violation = Violation {
             invariant,
             at,
-            what: what.to_string(),
+            description: description.to_string(),
         };
-        self.note("!", format_args!("{invariant}: {what}"));
+        self.record("!", format_args!("{invariant}: {description}"));
         self.state().violation.get_or_insert(violation);
     }
 
     /// Passes on what an invariant has found.
-    pub fn judge(&self, invariant: &'static str, verdict: Result<(), String>) {
-        if let Err(what) = verdict {
-            self.violated(invariant, what);
+    pub fn report_if_failed(&self, invariant: &'static str, verdict: Result<(), String>) {
+        if let Err(description) = verdict {
+            self.report_violation(invariant, description);
         }
     }
 
     /// A queue has broken a rule. One that holds only in calm is judged a little later.
-    pub(crate) fn breached(&self, breach: Breach) {
+    pub(crate) fn report_breach(&self, breach: Breach) {
         let now = self.now();
-        match breach.calm_from {
-            Some(_) => self.state().calm.suspect(now, breach),
-            None => self.violated(Rules::NAME, breach.what),
+        match breach.steady_from {
+            Some(_) => self.state().steady_state.suspect(now, breach),
+            None => self.report_violation(SettingsChecker::NAME, breach.description),
         }
     }
 
@@ -212,7 +212,7 @@ impl Oracle {
 
     pub(crate) fn enter(&self, phase: Phase) {
         self.state().phase = phase;
-        self.note("run", format_args!("{phase:?}"));
+        self.record("run", format_args!("{phase:?}"));
     }
 
     /// Whether clients are to finish.
@@ -222,22 +222,22 @@ impl Oracle {
     }
 
     /// Something happened that may excuse a client's trouble.
-    pub(crate) fn disturbed(&self, what: impl fmt::Display) {
-        self.note("fault", what);
+    pub(crate) fn record_disturbance(&self, description: impl fmt::Display) {
+        self.record("fault", description);
         let now = self.now();
-        self.state().disturbed = now;
+        self.state().last_disturbance = now;
     }
 
     /// When something last happened that may excuse a client's trouble.
     #[must_use]
-    pub fn last_disturbed(&self) -> Duration {
-        self.state().disturbed
+    pub fn last_disturbance(&self) -> Duration {
+        self.state().last_disturbance
     }
 
     /// Whether nothing has happened for so long.
     #[must_use]
-    pub fn is_calm_for(&self, long: Duration) -> bool {
-        self.last_disturbed() + long <= self.now()
+    pub fn is_steady_for(&self, duration: Duration) -> bool {
+        self.last_disturbance() + duration <= self.now()
     }
 
     /// The number of a new publisher.
@@ -277,12 +277,12 @@ impl Oracle {
                 self.state()
                     .messages
                     .refused(*id, &traffic::QUEUES, &[traffic::MEMORY_QUEUE]);
-            self.judge(Messages::NAME, verdict);
+            self.report_if_failed(Messages::NAME, verdict);
         }
     }
 
     /// A node has served a client since the last fault.
-    pub(crate) fn served(&self, node: usize) {
+    pub(crate) fn mark_served(&self, node: usize) {
         self.state().served.insert(node);
     }
 
@@ -291,7 +291,7 @@ impl Oracle {
     }
 
     /// The shared queues are empty.
-    pub(crate) fn drained(&self) {
+    pub(crate) fn mark_drained(&self) {
         self.state().drained = true;
     }
 
@@ -303,7 +303,7 @@ impl Oracle {
     pub(crate) fn node_faulted(&self, node: usize, until: Duration) {
         let mut state = self.state();
         let seen = &mut state.nodes[node];
-        seen.faulted = seen.faulted.max(until);
+        seen.faulted_until = seen.faulted_until.max(until);
     }
 
     /// A node is gone for good.
@@ -313,49 +313,52 @@ impl Oracle {
 
     /// Whether a node is gone for good: nobody can expect anything of it.
     pub(crate) fn is_gone(&self, node: usize) -> bool {
-        self.state().nodes[node].faulted == Duration::MAX
+        self.state().nodes[node].faulted_until == Duration::MAX
     }
 
     /// Whether a node has a fault now, or its aftermath.
     pub(crate) fn is_faulted(&self, node: usize) -> bool {
         let now = self.now();
-        self.state().nodes[node].faulted >= now
+        self.state().nodes[node].faulted_until >= now
     }
 
     /// Whether a node has had a fault since then, or its aftermath.
     pub(crate) fn was_faulted_since(&self, node: usize, since: Duration) -> bool {
-        self.state().nodes[node].faulted >= since
+        self.state().nodes[node].faulted_until >= since
     }
 
     /// Whether a shard may have lost its majority since then, while the cluster had its own.
-    pub(crate) fn may_have_stranded_since(&self, since: Duration) -> bool {
+    pub(crate) fn shard_may_have_lost_quorum_since(&self, since: Duration) -> bool {
         let state = self.state();
-        let faulted = state.nodes.iter().filter(|node| node.faulted >= since);
+        let faulted = state
+            .nodes
+            .iter()
+            .filter(|node| node.faulted_until >= since);
         state.nodes.len() > 3 && faulted.count() >= 2
     }
 
     /// Judges what had to wait for what comes after it.
-    pub(crate) fn judge_suspicions(&self) {
+    pub(crate) fn check_suspicions(&self) {
         let now = self.now();
         let verdict = {
             let mut state = self.state();
-            let State { holds, nodes, .. } = &mut *state;
-            holds.check(now, |node, since| nodes[node].faulted >= since)
+            let OracleState { holds, nodes, .. } = &mut *state;
+            holds.check(now, |node, since| nodes[node].faulted_until >= since)
         };
-        self.judge(Holds::NAME, verdict);
-        let disturbed = self.last_disturbed();
-        let verdict = self.state().calm.check(now, disturbed);
-        self.judge(Rules::NAME, verdict);
+        self.report_if_failed(UnackedTracker::NAME, verdict);
+        let disturbed = self.last_disturbance();
+        let verdict = self.state().steady_state.check(now, disturbed);
+        self.report_if_failed(SettingsChecker::NAME, verdict);
     }
 
     /// A process starts on a node. Returns how many have.
     pub(crate) fn node_starts(&self, node: usize) -> u64 {
-        self.note(&node_name(node), "process starts");
+        self.record(&node_name(node), "process starts");
         let now = self.now();
         let mut state = self.state();
         let seen = &mut state.nodes[node];
         seen.starts += 1;
-        seen.changed = now;
+        seen.changed_at = now;
         seen.starts
     }
 
@@ -364,13 +367,13 @@ impl Oracle {
         let now = self.now();
         let mut state = self.state();
         let seen = &mut state.nodes[number];
-        *seen = Seen {
+        *seen = ObservedNode {
             node: Some(node),
             starts: seen.starts,
-            changed: now,
-            faulted: seen.faulted,
+            changed_at: now,
+            faulted_until: seen.faulted_until,
             paused: seen.paused,
-            ..Seen::default()
+            ..ObservedNode::default()
         };
         state.declares.node_up(number);
     }
@@ -381,25 +384,25 @@ impl Oracle {
         // The last handle may go here: not while the state is borrowed.
         let last = {
             let mut state = self.state();
-            state.nodes[node].changed = now;
+            state.nodes[node].changed_at = now;
             state.nodes[node].routes = false;
             state.nodes[node].node.take()
         };
         if let Some(last) = last {
-            self.look_at_roles(&last);
+            self.observe_roles(&last);
         }
     }
 
     /// A node's process is about to be killed.
     pub(crate) fn node_killed(&self, node: usize) {
         let now = self.now();
-        self.state().nodes[node].killed = Some(now);
+        self.state().nodes[node].killed_at = Some(now);
         self.node_down(node);
     }
 
     /// When a node's process was killed, unless another one accepts clients by now.
-    pub(crate) fn killed(&self, node: usize) -> Option<Duration> {
-        self.state().nodes[node].killed
+    pub(crate) fn killed_at(&self, node: usize) -> Option<Duration> {
+        self.state().nodes[node].killed_at
     }
 
     pub(crate) fn node_paused(&self, node: usize, paused: bool) {
@@ -407,16 +410,16 @@ impl Oracle {
         let mut state = self.state();
         let seen = &mut state.nodes[node];
         if seen.paused != paused {
-            (seen.paused, seen.changed) = (paused, now);
+            (seen.paused, seen.changed_at) = (paused, now);
         }
     }
 
     /// Whether a client could have talked with a node all the time since then.
     #[must_use]
-    pub fn was_there_since(&self, node: usize, since: Duration) -> bool {
+    pub fn was_reachable_since(&self, node: usize, since: Duration) -> bool {
         let state = self.state();
         let seen = &state.nodes[node];
-        seen.node.is_some() && !seen.paused && seen.changed < since
+        seen.node.is_some() && !seen.paused && seen.changed_at < since
     }
 
     /// Nodes whose processes run.
@@ -439,14 +442,14 @@ impl Oracle {
     }
 
     /// Looks at who leads the shards, by all nodes that have no fault.
-    pub(crate) fn look_at_shards(&self) {
+    pub(crate) fn observe_shards(&self) {
         let now = self.now();
         let running = self.running();
         for (_, node) in &running {
-            self.look_at_roles(node);
+            self.observe_roles(node);
         }
-        let sound = running.iter().filter(|(node, _)| !self.is_faulted(*node));
-        let mut views = sound.map(|(_, node)| shards_by(node));
+        let healthy = running.iter().filter(|(node, _)| !self.is_faulted(*node));
+        let mut views = healthy.map(|(_, node)| shard_leaders_seen_by(node));
         let Some(mut agreed) = views.next() else {
             return;
         };
@@ -454,29 +457,30 @@ impl Oracle {
             let other = |shard: &u16| view.get(shard);
             agreed.retain(|shard, seen| other(shard) == Some(seen));
         }
-        self.state().calm.saw(now, &agreed);
+        self.state().steady_state.observe_shards(now, &agreed);
         for (shard, seen) in agreed {
             let verdict = {
                 let mut state = self.state();
-                let State { moves, nodes, .. } = &mut *state;
+                let OracleState { moves, nodes, .. } = &mut *state;
                 // One that has lost its data has no vote until the others have taken it in.
-                let is_starting = |seen: &Seen| seen.starts > 0 && !seen.has_routed;
+                let is_starting = |seen: &ObservedNode| seen.starts > 0 && !seen.has_routed;
                 let absent = |since| {
-                    (nodes.iter()).filter(move |seen| seen.faulted >= since || is_starting(seen))
+                    (nodes.iter())
+                        .filter(move |seen| seen.faulted_until >= since || is_starting(seen))
                 };
                 moves.check(now, shard, seen, |leader, since| {
-                    let place = running.iter().find(|(_, node)| node.id() == leader);
-                    let led = place.is_some_and(|(node, _)| nodes[*node].faulted < since);
+                    let entry = running.iter().find(|(_, node)| node.id() == leader);
+                    let led = entry.is_some_and(|(node, _)| nodes[*node].faulted_until < since);
                     // Without a majority nobody leads for long.
-                    !led || absent(since.saturating_sub(GIVING_UP)).count() > 1
+                    !led || absent(since.saturating_sub(STEP_DOWN_DELAY)).count() > 1
                 })
             };
-            self.judge(Moves::NAME, verdict);
+            self.report_if_failed(Moves::NAME, verdict);
         }
     }
 
     /// Looks at what a node takes itself for in each shard.
-    fn look_at_roles(&self, node: &Node) {
+    fn observe_roles(&self, node: &Node) {
         let cluster = node
             .metadata()
             .table()
@@ -490,18 +494,20 @@ impl Oracle {
                 Some(_) => Role::Follower,
                 None => Role::Leaderless(status.term),
             };
-            self.state().moves.saw_role(status.shard.0, node.id(), role);
+            self.state()
+                .moves
+                .observe_role(status.shard.0, node.id(), role);
         }
     }
 
     /// An operator gives a shard to a node.
-    pub(crate) fn shard_given(&self, shard: ShardId, to: NodeId) {
+    pub(crate) fn record_shard_move(&self, shard: ShardId, to: NodeId) {
         let now = self.now();
-        self.state().moves.given(now, shard.0, to);
+        self.state().moves.record_manual_move(now, shard.0, to);
     }
 
     /// Looks at a node, on its own host: its lease counts by its own clock.
-    pub(crate) fn look_at(&self, number: usize, node: &Arc<Node>) {
+    pub(crate) fn observe_node(&self, number: usize, node: &Arc<Node>) {
         let routes = node.metadata().may_route();
         let table = node.metadata().table().read();
         let (now, name) = (self.now(), node_name(number));
@@ -511,9 +517,9 @@ impl Oracle {
             let mut state = self.state();
             let state = &mut *state;
             let seen = &mut state.nodes[number];
-            seen.looks += 1;
+            seen.observations += 1;
             let moved = seen.index != Some(table.index());
-            let thorough = seen.looks.is_multiple_of(128);
+            let full_check = seen.observations.is_multiple_of(128);
             if seen.routes != routes || seen.epoch != table.epoch() {
                 changes = Some(format!(
                     "{name} {} at epoch {}",
@@ -521,48 +527,49 @@ impl Oracle {
                     table.epoch()
                 ));
                 if seen.routes != routes {
-                    seen.faulted = seen.faulted.max(now);
+                    seen.faulted_until = seen.faulted_until.max(now);
                 }
-                state.disturbed = now;
+                state.last_disturbance = now;
             }
             seen.has_routed |= routes;
             (seen.routes, seen.epoch, seen.index) = (routes, table.epoch(), Some(table.index()));
             if moved {
-                verdicts.push((Digests::NAME, state.digests.seen(&name, &table)));
+                verdicts.push((Digests::NAME, state.digests.observe(&name, &table)));
             }
-            if moved || thorough {
+            if moved || full_check {
                 verdicts.push((Homes::NAME, state.homes.check(&name, &table)));
             }
             if moved {
                 let running = state.nodes.iter().enumerate();
-                let known = running
-                    .filter_map(|(other, seen)| Some((other, seen.node.as_ref()?.config().knows)));
+                let known = running.filter_map(|(other, seen)| {
+                    Some((other, seen.node.as_ref()?.config().max_feature_level))
+                });
                 verdicts.push((Levels::NAME, Levels::check(table.level(), known)));
             }
-            if thorough {
+            if full_check {
                 verdicts.push((HashRing::NAME, state.ring.check(&name, &table)));
             }
             if routes {
                 verdicts.push((
                     Declares::NAME,
-                    state.declares.check_routing(number, &table, thorough),
+                    state.declares.check_routing(number, &table, full_check),
                 ));
             }
         }
         if let Some(changes) = changes {
-            self.note("fault", changes);
+            self.record("fault", changes);
         }
         for (invariant, verdict) in verdicts {
-            self.judge(invariant, verdict);
+            self.report_if_failed(invariant, verdict);
         }
     }
 }
 
 /// The shards that are led, as a node sees them.
-fn shards_by(node: &Node) -> BTreeMap<u16, SeenShard> {
+fn shard_leaders_seen_by(node: &Node) -> BTreeMap<u16, SeenShard> {
     let table = node.metadata().table().read();
-    let ownership = node.ownership(&table);
-    let pairs = (0..).zip(ownership.of_shards().zip(ownership.preferred()));
+    let ownership = node.queue_leaders(&table);
+    let pairs = (0..).zip(ownership.shard_leaders().zip(ownership.preferred()));
     let seen = pairs.filter_map(|(shard, (leader, preferred))| {
         let replicas = table.placement(ShardId(shard))?.replicas.clone();
         let leader = leader?;

@@ -12,18 +12,18 @@ thread_local! {
 pub(crate) fn watch() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let usual = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             let text = format!("{info}");
-            let noted = PANICS.with(|panics| {
+            let recorded = PANICS.with(|panics| {
                 panics
                     .borrow_mut()
                     .as_mut()
                     .map(|list| list.push(text))
                     .is_some()
             });
-            if !noted {
-                usual(info);
+            if !recorded {
+                previous_hook(info);
             }
         }));
     });

@@ -1,14 +1,14 @@
 //! The cluster serves again: soon after the last fault, each node takes declares and routes, confirms and delivers a message.
 
-use crate::client::{Client, Event, Failure};
+use crate::client::{Client, ClientError, Event};
 use crate::cluster::Cluster;
 use crate::options::node_name;
 use crate::oracle::{Oracle, Phase};
 use std::time::Duration;
 
 /// How soon.
-pub(crate) const SOON: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Name in the timeline of what looks at a node.
 pub(crate) fn host(node: usize) -> String {
@@ -18,32 +18,32 @@ pub(crate) fn host(node: usize) -> String {
 /// Waits until all faults are over, then until the node serves.
 pub(crate) async fn run(oracle: Oracle, cluster: Cluster, node: usize) {
     while oracle.phase() < Phase::Healing {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     if !cluster.members().contains(&node) {
         return;
     }
     let healed = oracle.now();
     for attempt in 0.. {
-        let last = match serves(&oracle, node, attempt).await {
+        let last_error = match round_trip(&oracle, node, attempt).await {
             Ok(None) => break,
             Ok(Some(why)) => why,
             Err(failure) => failure.to_string(),
         };
-        if oracle.now() > healed + SOON {
-            oracle.violated(
+        if oracle.now() > healed + RECOVERY_TIMEOUT {
+            oracle.report_violation(
                 "serves-again",
                 format_args!(
-                    "{} does not serve {SOON:?} after the last fault: {last}",
+                    "{} does not serve {RECOVERY_TIMEOUT:?} after the last fault: {last_error}",
                     node_name(node)
                 ),
             );
             break;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    oracle.served(node);
-    oracle.note(
+    oracle.mark_served(node);
+    oracle.record(
         &host(node),
         format_args!(
             "{} serves again after {:?}",
@@ -54,14 +54,21 @@ pub(crate) async fn run(oracle: Oracle, cluster: Cluster, node: usize) {
 }
 
 /// Has a message go through the node. Returns the problem, if there is one.
-async fn serves(oracle: &Oracle, node: usize, attempt: u32) -> Result<Option<String>, Failure> {
+async fn round_trip(
+    oracle: &Oracle,
+    node: usize,
+    attempt: u32,
+) -> Result<Option<String>, ClientError> {
     let mut client = Client::connect(oracle, &host(node), node, 0, None).await?;
     let queue = format!("probe.{}.{attempt}", node + 1);
     client.declare_queue(&queue, true, false).await?;
     client
         .bind(&queue, "amq.topic", &format!("{queue}.*"))
         .await?;
-    oracle.state().messages.exchange("amq.topic", "topic");
+    oracle
+        .state()
+        .messages
+        .register_exchange("amq.topic", "topic");
     client.confirm().await?;
     let key = format!("{queue}.x");
     match client.publish_and_wait("amq.topic", &key).await? {
@@ -81,9 +88,9 @@ async fn serves(oracle: &Oracle, node: usize, attempt: u32) -> Result<Option<Str
     }
     client.consume(&queue, 1).await?;
     loop {
-        match client.next_event(SOON).await? {
+        match client.next_event(RECOVERY_TIMEOUT).await? {
             Some(Event::Delivered(got)) => {
-                client.check(&queue, &got);
+                client.check_delivery(&queue, &got);
                 client.ack(got.tag, false).await?;
                 client.delete_queue(&queue).await?;
                 client.close().await?;

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 pub(crate) const PASSED: &str = "-";
 
 /// How a seed went in a process of its own.
-pub(crate) struct Done {
+pub(crate) struct SeedResult {
     pub(crate) simulated_ms: u64,
-    pub(crate) broken: Option<String>,
+    pub(crate) violated: Option<String>,
     pub(crate) text: String,
 }
 
 /// Seeds to run.
-pub(crate) struct Source {
+pub(crate) struct SeedBatch {
     /// In this order.
     pub(crate) seeds: Box<dyn Iterator<Item = u64> + Send>,
     /// Simulated minutes; each seed has its own length if not given.
@@ -28,8 +28,8 @@ pub(crate) struct Source {
 }
 
 /// Runs seeds. Whether all held, and how many there were.
-pub(crate) fn many(source: Source, jobs: Option<usize>) -> anyhow::Result<(bool, u64)> {
-    let Source {
+pub(crate) fn run_seeds(source: SeedBatch, jobs: Option<usize>) -> anyhow::Result<(bool, u64)> {
+    let SeedBatch {
         seeds,
         minutes,
         limit,
@@ -38,18 +38,18 @@ pub(crate) fn many(source: Source, jobs: Option<usize>) -> anyhow::Result<(bool,
     let next = Mutex::new(seeds);
     let failed: Mutex<BTreeMap<u64, String>> = Mutex::default();
     let (simulated_ms, count) = (AtomicU64::new(0), AtomicU64::new(0));
-    at_once(jobs, || {
+    in_parallel(jobs, || {
         while limit.is_none_or(|limit| began.elapsed() < limit) {
             let Some(seed) = lock(&next).next() else {
                 break;
             };
-            let done = done(seed, &mut own_process("one", seed, minutes)?)?;
-            simulated_ms.fetch_add(done.simulated_ms, Ordering::Relaxed);
+            let result = run_child(seed, &mut child_command("one", seed, minutes)?)?;
+            simulated_ms.fetch_add(result.simulated_ms, Ordering::Relaxed);
             count.fetch_add(1, Ordering::Relaxed);
             // One lock for the whole report: reports do not mix.
             let mut failed = lock(&failed);
-            print!("{}", done.text);
-            if let Some(invariant) = done.broken {
+            print!("{}", result.text);
+            if let Some(invariant) = result.violated {
                 failed.insert(seed, invariant);
             }
         }
@@ -79,7 +79,7 @@ pub(crate) fn many(source: Source, jobs: Option<usize>) -> anyhow::Result<(bool,
 }
 
 /// Runs the same work on several threads, as many as there are cores unless said; the first error is passed on.
-pub(crate) fn at_once(
+pub(crate) fn in_parallel(
     jobs: Option<usize>,
     work: impl Fn() -> anyhow::Result<()> + Sync,
 ) -> anyhow::Result<()> {
@@ -102,7 +102,7 @@ pub(crate) fn at_once(
 }
 
 /// Runs a process that runs a seed.
-pub(crate) fn done(seed: u64, process: &mut Command) -> anyhow::Result<Done> {
+pub(crate) fn run_child(seed: u64, process: &mut Command) -> anyhow::Result<SeedResult> {
     let output = process.output().context("cannot run this program again")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let head = text
@@ -111,9 +111,9 @@ pub(crate) fn done(seed: u64, process: &mut Command) -> anyhow::Result<Done> {
     if let Some(((simulated_ms, broken), rest)) = head
         && let Ok(simulated_ms) = simulated_ms.parse()
     {
-        return Ok(Done {
+        return Ok(SeedResult {
             simulated_ms,
-            broken: (broken != PASSED).then(|| broken.to_owned()),
+            violated: (broken != PASSED).then(|| broken.to_owned()),
             text: rest.to_owned(),
         });
     }
@@ -121,15 +121,15 @@ pub(crate) fn done(seed: u64, process: &mut Command) -> anyhow::Result<Done> {
         "seed {seed}: FAILED, the simulator did not end well: {}",
         String::from_utf8_lossy(&output.stderr)
     );
-    Ok(Done {
+    Ok(SeedResult {
         simulated_ms: 0,
-        broken: Some("stuck or crashed".to_owned()),
+        violated: Some("stuck or crashed".to_owned()),
         text,
     })
 }
 
 /// This program again, with one seed.
-pub(crate) fn own_process(
+pub(crate) fn child_command(
     action: &str,
     seed: u64,
     minutes: Option<f64>,

@@ -2,20 +2,20 @@
 //!
 //! At the same time, so that the two see different loads and times: what depends on either shows.
 
-use crate::processes::{at_once, lock, own_process};
+use crate::processes::{child_command, in_parallel, lock};
 use anyhow::{Context as _, bail};
 use std::path::Path;
 use std::sync::Mutex;
 
 /// Whether all of these seeds repeat.
-pub(crate) fn all(
+pub(crate) fn check_seeds(
     seeds: Vec<u64>,
     minutes: Option<f64>,
     jobs: Option<usize>,
 ) -> anyhow::Result<bool> {
     let count = seeds.len();
     let (next, failed) = (Mutex::new(seeds.into_iter()), Mutex::new(Vec::new()));
-    at_once(jobs, || {
+    in_parallel(jobs, || {
         loop {
             let Some(seed) = lock(&next).next() else {
                 return Ok(());
@@ -23,10 +23,10 @@ pub(crate) fn all(
             let difference = compare(seed, minutes)?;
             let mut failed = lock(&failed);
             match difference {
-                Compared::Same(events) => println!(
+                Comparison::Same(events) => println!(
                     "seed {seed} repeats: {events} events, packets included, are the same in both runs"
                 ),
-                Compared::Different(how) => {
+                Comparison::Different(how) => {
                     println!("{how}");
                     failed.push(seed);
                 }
@@ -43,50 +43,51 @@ pub(crate) fn all(
     Ok(failed.is_empty())
 }
 
-enum Compared {
+enum Comparison {
     /// So many events.
     Same(usize),
     /// Where they part, for people.
     Different(String),
 }
 
-fn compare(seed: u64, minutes: Option<f64>) -> anyhow::Result<Compared> {
-    let folder =
+fn compare(seed: u64, minutes: Option<f64>) -> anyhow::Result<Comparison> {
+    let directory =
         std::env::temp_dir().join(format!("warren-determinism-{}-{seed}", std::process::id()));
-    std::fs::create_dir_all(&folder)
-        .with_context(|| format!("cannot make {}", folder.display()))?;
+    std::fs::create_dir_all(&directory)
+        .with_context(|| format!("cannot make {}", directory.display()))?;
     let both = std::thread::scope(|scope| {
-        let first = scope.spawn(|| recorded(seed, minutes, &folder.join("first")));
-        let second = recorded(seed, minutes, &folder.join("second"))?;
+        let first = scope.spawn(|| record_run(seed, minutes, &directory.join("first")));
+        let second = record_run(seed, minutes, &directory.join("second"))?;
         let first = first
             .join()
             .unwrap_or_else(|_| bail!("a thread of the simulator failed"))?;
         Ok::<_, anyhow::Error>((first, second))
     });
-    let removed = std::fs::remove_dir_all(&folder);
+    let removed = std::fs::remove_dir_all(&directory);
     let (first, second) = both?;
-    removed.with_context(|| format!("cannot remove {}", folder.display()))?;
+    removed.with_context(|| format!("cannot remove {}", directory.display()))?;
     let (one, other): (Vec<&str>, Vec<&str>) = (first.lines().collect(), second.lines().collect());
-    let place = (0..one.len().max(other.len())).find(|place| one.get(*place) != other.get(*place));
-    let Some(place) = place else {
-        return Ok(Compared::Same(one.len()));
+    let position =
+        (0..one.len().max(other.len())).find(|position| one.get(*position) != other.get(*position));
+    let Some(position) = position else {
+        return Ok(Comparison::Same(one.len()));
     };
-    let before: String = one[place.saturating_sub(20)..place]
+    let before: String = one[position.saturating_sub(20)..position]
         .iter()
         .map(|event| format!("    {event}\n"))
         .collect();
-    Ok(Compared::Different(format!(
+    Ok(Comparison::Different(format!(
         "seed {seed} does NOT repeat: the runs differ from event {} of {} on\n{before}  1 {}\n  2 {}",
-        place + 1,
+        position + 1,
         one.len(),
-        one.get(place).unwrap_or(&"(ended)"),
-        other.get(place).unwrap_or(&"(ended)")
+        one.get(position).unwrap_or(&"(ended)"),
+        other.get(position).unwrap_or(&"(ended)")
     )))
 }
 
 /// Everything that happens in a run, in a process of its own.
-fn recorded(seed: u64, minutes: Option<f64>, file: &Path) -> anyhow::Result<String> {
-    let output = own_process("replay", seed, minutes)?
+fn record_run(seed: u64, minutes: Option<f64>, file: &Path) -> anyhow::Result<String> {
+    let output = child_command("replay", seed, minutes)?
         .arg("--record")
         .arg(file)
         .output()

@@ -4,13 +4,13 @@
 //! are emptied, exclusive queues must be gone, and the tables must have come together.
 
 use crate::certificates::Certificates;
-use crate::cluster::{Cluster, Order};
-use crate::faults::Driver;
+use crate::cluster::{Cluster, NodeCommand};
+use crate::faults::FaultDriver;
 use crate::invariants::{Digests, Exclusives, Fact, Leaders, Levels, Memory, Space};
 use crate::options::{Options, node_name};
 use crate::oracle::{Oracle, Phase, Violation};
 use crate::timeline::{Detail, Timeline};
-use crate::workloads::{Worker, Workload};
+use crate::workloads::{Workload, WorkloadContext};
 use crate::{drain, panics, probe};
 use futures::future::{FutureExt as _, LocalBoxFuture};
 use rand::SeedableRng;
@@ -19,18 +19,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use turmoil::Sim;
-use warren_model::{Level, ShardId};
+use warren_model::{FeatureLevel, ShardId};
 
 /// One step of the simulation.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
 /// A cluster that comes up for the first time routes within this time.
-const FORMING: Duration = Duration::from_secs(20);
+const FORMING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long clients go on after the last fault: until every node must serve again, and then in calm.
-const HEALING: Duration = Duration::from_secs(16);
+const HEALING_DURATION: Duration = Duration::from_secs(16);
 /// Every client ends within this time: a few operations, each within its deadline.
-const STOPPING: Duration = Duration::from_secs(120);
+const STOPPING_TIMEOUT: Duration = Duration::from_secs(120);
 /// Tables have come together and left-overs are gone within this time after the last client.
-const CHECKING: Duration = Duration::from_secs(60);
+const CHECKING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The host that all clients are on: each host costs time at every step, whether anything happens on it or not.
 pub(crate) const CLIENTS: &str = "clients";
@@ -47,12 +47,12 @@ pub struct Report {
     /// Its events.
     pub timeline: Timeline,
     /// Counts of operations and checks, for people: a run that does nothing proves nothing.
-    pub counts: Counts,
+    pub counts: RunCounts,
 }
 
 /// The counts of a run's work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Counts {
+pub struct RunCounts {
     /// Operations of clients.
     pub operations: u64,
     /// Messages delivered.
@@ -70,7 +70,7 @@ pub struct Counts {
     /// Confirmed messages looked for at the end.
     pub drained: u64,
     /// Deliveries that were not the first of their message.
-    pub again: u64,
+    pub repeated_deliveries: u64,
 }
 
 /// Runs a seed's simulation. `progress` follows the simulated time, in milliseconds: a run whose time stands still has code that runs without end.
@@ -88,19 +88,19 @@ pub fn run(
     });
     panics::unwatch();
     let state = oracle.state();
-    let counts = Counts {
+    let counts = RunCounts {
         deliveries: state.messages.deliveries(),
         digests: state.digests.compared(),
         declares: state.declares.checks(),
         rings: state.ring.compared(),
-        exclusives: state.exclusives.times_taken_over(),
+        exclusives: state.exclusives.reclaimed_count(),
         inspections: state.inspections.checks(),
         drained: state.messages.drained(),
-        again: state.holds.again(),
+        repeated_deliveries: state.holds.repeated_deliveries(),
         operations: 0,
     };
     drop(state);
-    let counts = Counts {
+    let counts = RunCounts {
         operations: oracle.operations(),
         ..counts
     };
@@ -120,8 +120,8 @@ fn clients(
     oracle: &Oracle,
 ) -> Vec<LocalBoxFuture<'static, ()>> {
     let work = |(number, workload): (usize, &Workload)| {
-        let worker = Worker::new(options, number, cluster.clone(), oracle.clone());
-        worker.run(*workload).boxed_local()
+        let ctx = WorkloadContext::new(options, number, cluster.clone(), oracle.clone());
+        ctx.run(*workload).boxed_local()
     };
     let probe = |node| probe::run(oracle.clone(), cluster.clone(), node).boxed_local();
     let mut clients: Vec<_> = options.workloads.iter().enumerate().map(work).collect();
@@ -180,9 +180,9 @@ impl<'a> Run<'a> {
 
     fn run(mut self) -> (Oracle, Duration) {
         // A phase that fails has said why.
-        if self.phases().is_none() {
-            self.note_shards();
-            self.note_links();
+        if self.run_phases().is_none() {
+            self.record_shards();
+            self.record_links();
         }
         let simulated = self.sim.elapsed();
         // Nodes go before the simulation does; what they say in going is of no matter.
@@ -191,10 +191,13 @@ impl<'a> Run<'a> {
         (self.oracle, simulated)
     }
 
-    fn phases(&mut self) -> Option<()> {
-        self.until("serves-again", "the cluster has formed", FORMING, |run| {
-            run.oracle.all_route(run.options.nodes)
-        })?;
+    fn run_phases(&mut self) -> Option<()> {
+        self.step_until(
+            "serves-again",
+            "the cluster has formed",
+            FORMING_TIMEOUT,
+            |run| run.oracle.all_route(run.options.nodes),
+        )?;
         if self.options.sabotage {
             self.oracle
                 .state()
@@ -202,11 +205,12 @@ impl<'a> Run<'a> {
                 .establish(Fact::Queue("nobody declares this".into()), true);
         }
         if let Some(replicas) = self.options.replicas {
-            self.cluster.order(0, Order::Replicate(replicas));
+            self.cluster
+                .send_command(0, NodeCommand::Replicate(replicas));
         }
         self.oracle.enter(Phase::Working);
         let begins = self.sim.elapsed();
-        let mut driver = Driver::new(
+        let mut driver = FaultDriver::new(
             &self.options.faults,
             begins,
             StdRng::seed_from_u64(self.options.seed ^ 0xfa17),
@@ -219,67 +223,74 @@ impl<'a> Run<'a> {
         }
         self.oracle.enter(Phase::Healing);
         let healed = self.sim.elapsed();
-        let mut led = None;
-        let mut end = healed + HEALING;
+        let mut leaders_restored_at = None;
+        let mut end = healed + HEALING_DURATION;
         let stored = (0..self.cluster.hosts()).map(|node| self.cluster.disk(node).used_bytes());
-        let led_by = healed + Leaders::within(stored.max().unwrap_or(0));
-        while self.sim.elapsed() < end || led.is_none() {
+        let leader_deadline = healed + Leaders::timeout(stored.max().unwrap_or(0));
+        while self.sim.elapsed() < end || leaders_restored_at.is_none() {
             // No fault is left, but a node may just have set damaged data aside.
             driver.step(&mut self.sim, &self.cluster, &self.oracle);
             self.step()?;
-            if led.is_none() && self.is_look_due() {
-                let misled = self.misled();
+            if leaders_restored_at.is_none() && self.is_periodic_check_due() {
+                let mismatch = self.leader_mismatch();
                 let now = self.sim.elapsed();
-                match misled {
-                    None => led = Some(now),
-                    Some(misled) if now > led_by => {
-                        self.oracle.violated(
+                match mismatch {
+                    None => leaders_restored_at = Some(now),
+                    Some(mismatch) if now > leader_deadline => {
+                        self.oracle.report_violation(
                             Leaders::NAME,
-                            format_args!("{:?} after the last fault: {misled}", now - healed),
+                            format_args!("{:?} after the last fault: {mismatch}", now - healed),
                         );
                     }
                     Some(_) => {}
                 }
-                if led.is_some() {
-                    self.oracle.note(
+                if leaders_restored_at.is_some() {
+                    self.oracle.record(
                         "run",
                         format_args!("preferred leaders lead after {:?}", now - healed),
                     );
                 }
             }
-            if let Some(well) = self.options.well()
-                && led.is_some()
+            if let Some(extra_time) = self.options.time_after_recovery()
+                && leaders_restored_at.is_some()
                 && self.all_serve()
             {
-                end = end.min(self.sim.elapsed() + well);
+                end = end.min(self.sim.elapsed() + extra_time);
             }
         }
         self.oracle.enter(Phase::Stopping);
         let clients = self.options.workloads.len();
-        self.until("no-hang", "all clients have finished", STOPPING, |run| {
-            run.oracle.clients_done() == clients
-        })?;
+        self.step_until(
+            "no-hang",
+            "all clients have finished",
+            STOPPING_TIMEOUT,
+            |run| run.oracle.clients_done() == clients,
+        )?;
         self.oracle.enter(Phase::Checking);
-        self.until(
+        self.step_until(
             Exclusives::NAME,
             "exclusive queues are gone",
-            CHECKING,
-            |run| run.on_tables(|name, table| Exclusives::left_in(name, table).is_ok()),
+            CHECKING_TIMEOUT,
+            |run| {
+                run.all_tables_satisfy(|name, table| {
+                    Exclusives::check_none_left(name, table).is_ok()
+                })
+            },
         )?;
-        self.until(
+        self.step_until(
             Digests::NAME,
             "all tables have come together",
-            CHECKING,
+            CHECKING_TIMEOUT,
             Self::tables_are_equal,
         )?;
-        self.until(
+        self.step_until(
             Levels::NAME,
             "the cluster has come to the newest level",
-            CHECKING,
-            |run| run.on_tables(|_, table| table.level() == Level::NEWEST),
+            CHECKING_TIMEOUT,
+            |run| run.all_tables_satisfy(|_, table| table.level() == FeatureLevel::NEWEST),
         )?;
         while !self.step()? {}
-        self.check_left_overs()
+        self.check_resource_usage()
     }
 
     /// Whether each node has served a client since the last fault.
@@ -289,47 +300,48 @@ impl<'a> Run<'a> {
     }
 
     /// Whether it is time for a look that costs something.
-    fn is_look_due(&self) -> bool {
+    fn is_periodic_check_due(&self) -> bool {
         self.sim.elapsed().as_millis().is_multiple_of(100)
     }
 
     /// A shard that some node does not know to be led by its preferred leader.
-    fn misled(&self) -> Option<String> {
+    fn leader_mismatch(&self) -> Option<String> {
         let running = self.oracle.running();
         if running.len() != self.cluster.members().len() {
             return Some("not all nodes run".to_owned());
         }
-        let misled = |(_, node): &(usize, Arc<warren_node::Node>)| Leaders::misled(node);
+        let mismatch_on =
+            |(_, node): &(usize, Arc<warren_node::Node>)| Leaders::find_mismatch(node);
         running
             .iter()
-            .find_map(misled)
-            .map(|misled| misled.to_string())
+            .find_map(mismatch_on)
+            .map(|mismatch| mismatch.to_string())
     }
 
     /// Writes down how each node sees each shard.
-    fn note_shards(&self) {
+    fn record_shards(&self) {
         for (number, node) in self.oracle.running() {
             for shard in 0..self.options.shards {
                 if let Some(status) = node.shard_status(ShardId(shard)) {
                     self.oracle
-                        .note(&node_name(number), format_args!("{status:?}"));
+                        .record(&node_name(number), format_args!("{status:?}"));
                 }
             }
         }
     }
 
     /// Writes down each node's links: what waits on one that is stuck, for example.
-    fn note_links(&self) {
+    fn record_links(&self) {
         for (number, node) in self.oracle.running() {
-            for link in node.operators().links() {
+            for link in node.admin().links() {
                 self.oracle
-                    .note(&node_name(number), format_args!("{link:?}"));
+                    .record(&node_name(number), format_args!("{link:?}"));
             }
         }
     }
 
     /// Holds what disks and memory hold against what they may, where all was drained.
-    fn check_left_overs(&mut self) -> Option<()> {
+    fn check_resource_usage(&mut self) -> Option<()> {
         if !self.oracle.is_drained() {
             return Some(());
         }
@@ -343,37 +355,39 @@ impl<'a> Run<'a> {
                 commands: node.metadata().table().read().index(),
             };
             let used = self.cluster.disk(number).used_bytes();
-            self.oracle.note(
+            self.oracle.record(
                 "run",
                 format_args!("the disk of {} holds {used} bytes", node_name(number)),
             );
             let verdict = space.check(&node_name(number), used);
-            self.oracle.judge(Space::NAME, verdict);
-            let links = node.operators().links();
+            self.oracle.report_if_failed(Space::NAME, verdict);
+            let links = node.admin().links();
             let memory = Memory {
                 queued_bytes: node.alarms().queued_bytes(),
                 link_bytes: links.iter().map(|link| link.queued_bytes as u64).sum(),
                 kept_bytes,
             };
             let verdict = memory.check(&node_name(number));
-            self.oracle.judge(Memory::NAME, verdict);
+            self.oracle.report_if_failed(Memory::NAME, verdict);
         }
         self.oracle.violation().is_none().then_some(())
     }
 
     /// Steps until something is so; a violation if it does not come about in time.
-    fn until(
+    fn step_until(
         &mut self,
         invariant: &'static str,
-        what: &str,
-        within: Duration,
-        is_so: impl Fn(&Self) -> bool,
+        awaited: &str,
+        timeout: Duration,
+        condition: impl Fn(&Self) -> bool,
     ) -> Option<()> {
-        let end = self.sim.elapsed() + within;
-        while !is_so(self) {
+        let end = self.sim.elapsed() + timeout;
+        while !condition(self) {
             if self.sim.elapsed() > end {
-                self.oracle
-                    .violated(invariant, format_args!("not so within {within:?}: {what}"));
+                self.oracle.report_violation(
+                    invariant,
+                    format_args!("not so within {timeout:?}: {awaited}"),
+                );
                 return None;
             }
             self.step()?;
@@ -384,34 +398,34 @@ impl<'a> Run<'a> {
     /// One tick of everything. None once an invariant is broken; true when all clients are done.
     fn step(&mut self) -> Option<bool> {
         let stepped = self.sim.step();
-        self.oracle.stepped(self.sim.elapsed());
-        self.oracle.judge_suspicions();
-        if self.oracle.phase() >= Phase::Working && self.is_look_due() {
-            self.oracle.look_at_shards();
+        self.oracle.set_time(self.sim.elapsed());
+        self.oracle.check_suspicions();
+        if self.oracle.phase() >= Phase::Working && self.is_periodic_check_due() {
+            self.oracle.observe_shards();
         }
         self.progress.store(
             u64::try_from(self.sim.elapsed().as_millis()).unwrap_or(u64::MAX),
             Ordering::Relaxed,
         );
         for panic in panics::take() {
-            self.oracle.violated("no-panic", panic);
+            self.oracle.report_violation("no-panic", panic);
         }
         match stepped {
             Ok(done) if self.oracle.violation().is_none() => Some(done),
             Ok(_) => None,
             Err(error) => {
-                self.oracle.violated("no-panic", error);
+                self.oracle.report_violation("no-panic", error);
                 None
             }
         }
     }
 
-    fn on_tables(&self, holds: impl Fn(&str, &warren_routing::Table) -> bool) -> bool {
+    fn all_tables_satisfy(&self, predicate: impl Fn(&str, &warren_routing::Table) -> bool) -> bool {
         let running = self.oracle.running();
         running.len() == self.cluster.members().len()
-            && running
-                .iter()
-                .all(|(number, node)| holds(&node_name(*number), &node.metadata().table().read()))
+            && running.iter().all(|(number, node)| {
+                predicate(&node_name(*number), &node.metadata().table().read())
+            })
     }
 
     fn tables_are_equal(&self) -> bool {

@@ -35,13 +35,13 @@ unsafe fn fill(buffer: *mut u8, len: usize) -> bool {
             let Some(mut x) = state.get() else {
                 return false;
             };
-            for place in 0..len {
+            for offset in 0..len {
                 x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
                 let mut z = x;
                 z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
                 z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
                 // SAFETY: the caller vouches for the buffer.
-                unsafe { buffer.add(place).write((z ^ (z >> 31)) as u8) };
+                unsafe { buffer.add(offset).write((z ^ (z >> 31)) as u8) };
             }
             state.set(Some(x));
             true
@@ -50,10 +50,10 @@ unsafe fn fill(buffer: *mut u8, len: usize) -> bool {
 }
 
 /// libc's own function of a name.
-fn next(cache: &AtomicPtr<c_void>, name: &CStr) -> *mut c_void {
-    let known = cache.load(Ordering::Relaxed);
-    if !known.is_null() {
-        return known;
+fn libc_symbol(cache: &AtomicPtr<c_void>, name: &CStr) -> *mut c_void {
+    let cached = cache.load(Ordering::Relaxed);
+    if !cached.is_null() {
+        return cached;
     }
     // SAFETY: `name` is a C string, and RTLD_NEXT asks for the next definition after this binary's.
     let found = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) };
@@ -79,7 +79,9 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: u32) 
         if fill(buffer.cast(), len) {
             return len as isize;
         }
-        std::mem::transmute::<*mut c_void, GetRandom>(next(&NEXT, c"getrandom"))(buffer, len, flags)
+        std::mem::transmute::<*mut c_void, GetRandom>(libc_symbol(&NEXT, c"getrandom"))(
+            buffer, len, flags,
+        )
     }
 }
 
@@ -114,7 +116,9 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
             });
             return 0;
         }
-        std::mem::transmute::<*mut c_void, ClockGettime>(next(&NEXT, c"clock_gettime"))(clock, time)
+        std::mem::transmute::<*mut c_void, ClockGettime>(libc_symbol(&NEXT, c"clock_gettime"))(
+            clock, time,
+        )
     }
 }
 
@@ -138,7 +142,7 @@ pub unsafe extern "C" fn syscall(
         if number == libc::SYS_getrandom && b > 0 && fill(a as *mut u8, b as usize) {
             return b;
         }
-        std::mem::transmute::<*mut c_void, Syscall>(next(&NEXT, c"syscall"))(
+        std::mem::transmute::<*mut c_void, Syscall>(libc_symbol(&NEXT, c"syscall"))(
             number, a, b, c, d, e, f,
         )
     }
@@ -149,7 +153,7 @@ mod tests {
     use std::time::{Duration, Instant, SystemTime};
 
     #[test]
-    fn the_date_stands_still_on_a_seeded_thread_and_time_goes_on() {
+    fn seeded_thread_has_fixed_date_and_running_monotonic_clock() {
         super::seed(1);
         let (date, begin) = (SystemTime::now(), Instant::now());
         while begin.elapsed() < Duration::from_millis(2) {}

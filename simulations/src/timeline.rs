@@ -3,7 +3,7 @@
 //!
 //! Flow: a [`Timeline`] is the tracing subscriber of a simulation's thread. turmoil enters a span
 //! that names the host whenever it runs one, which says whose event it is; the simulator adds its
-//! own with [`Timeline::note`]. Cost: spans are interned by the host's name; an event costs its
+//! own with [`Timeline::add_event`]. Cost: spans are interned by the host's name; an event costs its
 //! formatting. An event that nobody asked to see is not formatted.
 
 use parking_lot::Mutex;
@@ -18,10 +18,10 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 /// Events kept of each source, to show when a run fails.
-const KEPT: usize = 60;
+const RECENT_EVENTS: usize = 60;
 
 /// Events that happen all the time and would push important ones out of the last events.
-const EVERYDAY: [&str; 2] = ["connection opened", "connection closed"];
+const ROUTINE_EVENTS: [&str; 2] = ["connection opened", "connection closed"];
 
 /// How much is taken down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,13 +72,13 @@ impl Timeline {
     }
 
     /// The simulation has come this far.
-    pub(crate) fn stepped(&self, to: Duration) {
+    pub(crate) fn set_time(&self, to: Duration) {
         let ms = u64::try_from(to.as_millis()).unwrap_or(u64::MAX);
         self.inner.clock_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Adds what the simulator does.
-    pub(crate) fn note(&self, at: Duration, source: &str, text: impl fmt::Display) {
+    pub(crate) fn add_event(&self, at: Duration, source: &str, text: impl fmt::Display) {
         self.inner.add(at, source, text.to_string());
     }
 
@@ -108,7 +108,7 @@ impl Timeline {
         events.sort_by_key(|(at, _, _)| *at);
         events
             .into_iter()
-            .map(|(at, source, text)| line(at, source, text))
+            .map(|(at, source, text)| format_event(at, source, text))
             .collect()
     }
 
@@ -119,7 +119,7 @@ impl Timeline {
     }
 }
 
-fn line(at: Duration, source: &str, text: &str) -> String {
+fn format_event(at: Duration, source: &str, text: &str) -> String {
     format!("{:9.3} {source:<6} {text}", at.as_secs_f64())
 }
 
@@ -127,10 +127,10 @@ impl Inner {
     fn add(&self, at: Duration, source: &str, text: String) {
         let mut state = self.state.lock();
         if self.detail != Detail::Last {
-            state.all.push(line(at, source, &text));
+            state.all.push(format_event(at, source, &text));
         }
         let list = state.last.entry(source.to_owned()).or_default();
-        if list.len() == KEPT {
+        if list.len() == RECENT_EVENTS {
             list.pop_front();
         }
         list.push_back((at, text));
@@ -151,26 +151,26 @@ impl Subscriber for Timeline {
         if target.starts_with("openraft") && self.inner.detail == Detail::Last {
             return false;
         }
-        let most = match self.inner.detail {
+        let max_level = match self.inner.detail {
             Detail::Last => Level::INFO,
             Detail::All | Detail::Packets => Level::DEBUG,
         };
         // Spans of the product are not shown, and cost without being of use. openraft has much to say, little of which helps.
-        let most = if target.starts_with("openraft") {
+        let max_level = if target.starts_with("openraft") {
             Level::WARN
         } else if target == "warren::messages" && self.inner.detail == Detail::All {
             Level::TRACE
         } else {
-            most
+            max_level
         };
         metadata.is_event()
             && (target.starts_with("warren") || target.starts_with("openraft"))
-            && *metadata.level() <= most
+            && *metadata.level() <= max_level
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
         let mut state = self.inner.state.lock();
-        let mut host = Host {
+        let mut host = HostVisitor {
             names: &mut state.names,
             id: 1,
         };
@@ -184,7 +184,7 @@ impl Subscriber for Timeline {
 
     fn event(&self, event: &Event<'_>) {
         let at = Duration::from_millis(self.inner.clock_ms.load(Ordering::Relaxed));
-        let mut text = Text::default();
+        let mut text = TextVisitor::default();
         if event.metadata().target() == "turmoil" {
             event.record(&mut text);
             if text.0.starts_with("step ") {
@@ -212,7 +212,9 @@ impl Subscriber for Timeline {
             return;
         }
         if self.inner.detail == Detail::Last
-            && EVERYDAY.iter().any(|everyday| text.0.starts_with(everyday))
+            && ROUTINE_EVENTS
+                .iter()
+                .any(|prefix| text.0.starts_with(prefix))
         {
             return;
         }
@@ -239,19 +241,19 @@ impl Subscriber for Timeline {
 }
 
 /// Finds the host that a span names: at every step for every host, so without writing its name down anew.
-struct Host<'a> {
+struct HostVisitor<'a> {
     names: &'a mut Vec<String>,
     id: u64,
 }
 
-impl Visit for Host<'_> {
+impl Visit for HostVisitor<'_> {
     fn record_str(&mut self, _: &Field, value: &str) {
-        let place = self.names.iter().position(|known| known == value);
-        let place = place.unwrap_or_else(|| {
+        let index = self.names.iter().position(|known| known == value);
+        let index = index.unwrap_or_else(|| {
             self.names.push(value.to_owned());
             self.names.len() - 1
         });
-        self.id = place as u64 + 1;
+        self.id = index as u64 + 1;
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
@@ -261,9 +263,9 @@ impl Visit for Host<'_> {
 
 /// An event's message and fields as text.
 #[derive(Default)]
-struct Text(String);
+struct TextVisitor(String);
 
-impl Visit for Text {
+impl Visit for TextVisitor {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.put(field, format_args!("{value}"));
     }
@@ -273,7 +275,7 @@ impl Visit for Text {
     }
 }
 
-impl Text {
+impl TextVisitor {
     fn put(&mut self, field: &Field, value: fmt::Arguments<'_>) {
         // Writing to a string cannot fail.
         let _ = match field.name() {

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 thread_local! {
     /// A run has a thread to itself, and nodes ask by a plain function.
-    static STEPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 /// The run has come this far.
-pub(crate) fn stepped(to: Duration) {
-    STEPPED.set(to);
+pub(crate) fn set_time(to: Duration) {
+    NOW.set(to);
 }
 
 /// Milliseconds since a date that is not 0, which stands for none.
 pub(crate) fn now_ms() -> u64 {
-    1 + STEPPED.get().as_millis() as u64
+    1 + NOW.get().as_millis() as u64
 }

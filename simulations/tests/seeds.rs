@@ -23,24 +23,24 @@ fn succeeds(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn a_few_seeds_hold() {
+fn first_seeds_pass() {
     // Just so many that the binary is seen to work: many more are run by `cargo xtask test simulate`.
     let count = 2;
     let text = succeeds(&["run", "--seeds", &count.to_string(), "--minutes", "0.1"]);
     assert!(text.contains("all invariants held"), "{text}");
-    let held = text.lines().filter(|line| line.contains(": ok, "));
-    assert_eq!(held.count(), count, "{text}");
+    let passed = text.lines().filter(|line| line.contains(": ok, "));
+    assert_eq!(passed.count(), count, "{text}");
 }
 
 #[test]
 #[ignore = "`cargo xtask test simulate` runs them, by `cargo xtask simulate pinned`"]
-fn seeds_that_once_failed_hold() {
+fn regression_seeds_pass() {
     let text = succeeds(&["pinned"]);
     assert!(text.contains("all invariants held"), "{text}");
 }
 
 #[test]
-fn a_seed_repeats_to_the_packet() {
+fn seed_repeats_packet_for_packet() {
     // Three nodes, crashes and partitions; and a full disk, of which openraft says when it was by the calendar.
     for seed in [&["3", "--minutes", "0.15"][..], &["6155004"]] {
         let text = succeeds(&[&["determinism", "--seed"], seed].concat());
@@ -49,7 +49,7 @@ fn a_seed_repeats_to_the_packet() {
 }
 
 #[test]
-fn what_is_broken_is_reported_with_the_line_that_repeats_it() {
+fn violation_is_reported_with_replay_command() {
     let output = simulate(&["replay", "--seed", "3", "--minutes", "0.1", "--sabotage"]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{text}");

@@ -38,7 +38,7 @@ impl Bitmap {
     }
 
     /// Adds all of another set; returns how many were in both.
-    pub fn absorb(&mut self, other: &Self) -> u64 {
+    pub fn merge(&mut self, other: &Self) -> u64 {
         if self.words.len() < other.words.len() {
             self.words.resize(other.words.len(), 0);
         }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn insert_tells_what_is_new() {
+    fn insert_returns_whether_number_is_new() {
         let mut set = Bitmap::default();
         assert!(set.insert(64) && set.insert(0) && set.insert(63));
         assert!(!set.insert(64));
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn absorb_counts_what_both_have() {
+    fn merge_returns_intersection_size() {
         let (mut left, mut right) = (Bitmap::default(), Bitmap::default());
         for number in [1, 2, 200] {
             left.insert(number);
@@ -79,7 +79,7 @@ mod tests {
         for number in [2, 200, 900] {
             right.insert(number);
         }
-        assert_eq!(left.absorb(&right), 2);
+        assert_eq!(left.merge(&right), 2);
         assert_eq!(left.count(), 4);
         assert!(left.contains(900) && left.contains(1));
     }

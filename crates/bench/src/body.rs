@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_comes_back_as_it_was() {
+    fn stamp_round_trips() {
         let stamp = Stamp {
             run: 0xfedc,
             stream: 0x8001,

@@ -35,10 +35,10 @@ pub fn run(options: &CallsOptions) -> Result<f64> {
         caller.call(request::consume(&reply_to, "", true))?;
         callers.push((caller, reply_to));
     }
-    let lasts = Duration::from_secs(options.seconds.into());
-    let until = Instant::now() + lasts;
+    let duration = Duration::from_secs(options.seconds.into());
+    let deadline = Instant::now() + duration;
     let spawn = |(caller, reply_to): (_, String)| {
-        std::thread::spawn(move || call(caller, &reply_to, until))
+        std::thread::spawn(move || run_caller(caller, &reply_to, deadline))
     };
     let callers: Vec<_> = callers.into_iter().map(spawn).collect();
     serve(server, options.callers)?;
@@ -48,7 +48,7 @@ pub fn run(options: &CallsOptions) -> Result<f64> {
             .join()
             .map_err(|_| anyhow!("a caller has panicked"))??;
     }
-    Ok(calls as f64 / lasts.as_secs_f64())
+    Ok(calls as f64 / duration.as_secs_f64())
 }
 
 fn exclusive(queue: &str) -> QueueDeclare<'_> {
@@ -59,20 +59,20 @@ fn exclusive(queue: &str) -> QueueDeclare<'_> {
 }
 
 /// Its last message asks for no reply, which tells the server that it is done.
-fn call(mut caller: Connection, reply_to: &str, until: Instant) -> Result<u64> {
-    let (mut question, mut goodbye, mut calls) = (Vec::new(), Vec::new(), 0);
+fn run_caller(mut caller: Connection, reply_to: &str, deadline: Instant) -> Result<u64> {
+    let (mut rpc_request, mut done_message, mut calls) = (Vec::new(), Vec::new(), 0);
     write_message(
-        &mut question,
+        &mut rpc_request,
         QUEUE.into(),
         Some(ShortStr::truncated(reply_to)),
     );
-    write_message(&mut goodbye, QUEUE.into(), None);
-    while Instant::now() < until {
-        caller.send(&question)?;
-        delivery(&mut caller).context("a caller")?;
+    write_message(&mut done_message, QUEUE.into(), None);
+    while Instant::now() < deadline {
+        caller.send(&rpc_request)?;
+        next_delivery(&mut caller).context("a caller")?;
         calls += 1;
     }
-    caller.send(&goodbye)?;
+    caller.send(&done_message)?;
     caller.close()?;
     Ok(calls)
 }
@@ -80,8 +80,8 @@ fn call(mut caller: Connection, reply_to: &str, until: Instant) -> Result<u64> {
 fn serve(mut server: Connection, mut callers: u16) -> Result<()> {
     let mut out = Vec::new();
     while callers > 0 {
-        let question = delivery(&mut server).context("the server")?;
-        match Properties::parse(&question.properties)?.reply_to {
+        let rpc_request = next_delivery(&mut server).context("the server")?;
+        match Properties::parse(&rpc_request.properties)?.reply_to {
             Some(address) => write_message(&mut out, address, None),
             None => callers -= 1,
         }
@@ -93,7 +93,7 @@ fn serve(mut server: Connection, mut callers: u16) -> Result<()> {
     Ok(server.close()?)
 }
 
-fn delivery(connection: &mut Connection) -> Result<Delivery> {
+fn next_delivery(connection: &mut Connection) -> Result<Delivery> {
     let event = connection.event("delivery")?;
     let Event::Delivered(delivery) = event else {
         bail!("the broker sent {event:?}");

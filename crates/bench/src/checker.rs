@@ -1,7 +1,7 @@
 //! Checks deliveries against publishes: lost, duplicated, reordered, misrouted.
 //!
 //! Flow: each consumer notes its deliveries in a [`Received`] of its own, without locks; at the end they are put together
-//! ([`Received::merge`]) and compared with the streams' ends ([`Received::judge`]).
+//! ([`Received::merge`]) and compared with the streams' ends ([`Received::verify`]).
 //!
 //! A bit per message and queue says that it came. Reordering is seen per stream, queue and consumer, which is what AMQP promises: a message
 //! that stands before one that has already come, for the first time and not marked as redelivered.
@@ -15,24 +15,24 @@ use crate::plan::Plan;
 
 /// The deliveries that one consumer, or all of them, received.
 #[derive(Debug)]
-pub struct Received {
+pub struct DeliveryChecker {
     plan: Arc<Plan>,
     size: u64,
     /// By queue, then stream; allocated when the first message comes.
-    arrivals: Vec<StreamInQueue>,
-    counts: Counts,
+    arrivals: Vec<StreamArrivals>,
+    counts: AnomalyCounts,
 }
 
 /// One stream in one queue.
 #[derive(Clone, Debug, Default)]
-struct StreamInQueue {
+struct StreamArrivals {
     seen: Bitmap,
     next: u64,
 }
 
 /// Deliveries that are not simply right.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct AnomalyCounts {
     /// Came more than once.
     pub duplicated: u64,
     /// Came after a later one.
@@ -47,7 +47,7 @@ pub struct Counts {
 
 /// The messages sent in one stream.
 #[derive(Debug)]
-pub struct Sent<'a> {
+pub struct SentStream<'a> {
     /// Messages written.
     pub count: u64,
     /// The broker's answers, if it was asked for any.
@@ -56,7 +56,7 @@ pub struct Sent<'a> {
 
 /// The result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct DeliveryVerdict {
     /// Deliveries that are due.
     pub expected: u64,
     /// Different deliveries that came.
@@ -66,47 +66,47 @@ pub struct Verdict {
     /// Of those, of messages that the broker had confirmed.
     pub missing_confirmed: u64,
     /// Counts of faulty deliveries.
-    pub counts: Counts,
+    pub counts: AnomalyCounts,
 }
 
-impl Received {
+impl DeliveryChecker {
     /// Nothing yet. `size` is the bodies' size.
     pub fn new(plan: Arc<Plan>, size: u32) -> Self {
         let arrivals =
-            vec![StreamInQueue::default(); plan.queues.len() * usize::from(plan.streams)];
+            vec![StreamArrivals::default(); plan.queues.len() * usize::from(plan.streams)];
         Self {
             plan,
             size: u64::from(size),
             arrivals,
-            counts: Counts::default(),
+            counts: AnomalyCounts::default(),
         }
     }
 
     /// A delivery from a queue.
     #[inline]
-    pub fn note(&mut self, queue: u32, stamp: Stamp, size: u64, redelivered: bool) {
+    pub fn record(&mut self, queue: u32, stamp: Stamp, size: u64, redelivered: bool) {
         if stamp.run != self.plan.run || size != self.size || stamp.stream >= self.plan.streams {
             self.counts.foreign += 1;
             return;
         }
-        let Some(place) = self.plan.place(queue, stamp.seq) else {
+        let Some(position) = self.plan.position(queue, stamp.seq) else {
             self.counts.misrouted += 1;
             return;
         };
         self.counts.redelivered += u64::from(redelivered);
         let arrived = &mut self.arrivals
             [queue as usize * usize::from(self.plan.streams) + usize::from(stamp.stream)];
-        if !arrived.seen.insert(place) {
+        if !arrived.seen.insert(position) {
             self.counts.duplicated += 1;
-        } else if place >= arrived.next {
-            arrived.next = place + 1;
+        } else if position >= arrived.next {
+            arrived.next = position + 1;
         } else if !redelivered {
             self.counts.reordered += 1;
         }
     }
 
     /// How many of `deliveries`, all that were noted, are certainly no repetition of another one.
-    pub fn fresh(&self, deliveries: u64) -> u64 {
+    pub fn distinct_lower_bound(&self, deliveries: u64) -> u64 {
         let counts = &self.counts;
         deliveries
             - (counts.duplicated + counts.redelivered + counts.misrouted + counts.foreign)
@@ -116,7 +116,7 @@ impl Received {
     /// Adds what another consumer received; what both did is duplicated.
     pub fn merge(&mut self, other: &Self) {
         for (mine, theirs) in self.arrivals.iter_mut().zip(&other.arrivals) {
-            self.counts.duplicated += mine.seen.absorb(&theirs.seen);
+            self.counts.duplicated += mine.seen.merge(&theirs.seen);
         }
         self.counts.duplicated += other.counts.duplicated;
         self.counts.reordered += other.counts.reordered;
@@ -126,16 +126,16 @@ impl Received {
     }
 
     /// Compares with what was sent, stream by stream.
-    pub fn judge(mut self, streams: &[Sent<'_>]) -> Verdict {
-        if self.plan.is_free() {
+    pub fn verify(mut self, streams: &[SentStream<'_>]) -> DeliveryVerdict {
+        if self.plan.broker_chooses_queue() {
             self.pool_queues();
         }
-        let mut verdict = Verdict {
+        let mut verdict = DeliveryVerdict {
             counts: self.counts,
-            ..Verdict::default()
+            ..DeliveryVerdict::default()
         };
         for (stream, sent) in streams.iter().enumerate() {
-            verdict.expected += sent.count * self.plan.copies();
+            verdict.expected += sent.count * self.plan.deliveries_per_message();
             verdict.received += self
                 .arrivals
                 .iter()
@@ -161,18 +161,18 @@ impl Received {
     #[inline]
     fn missing(&self, stream: usize, seq: u64) -> u64 {
         let streams = usize::from(self.plan.streams);
-        let queues = if self.plan.is_free() {
+        let queues = if self.plan.broker_chooses_queue() {
             0..1
         } else {
-            self.plan.expected(seq)
+            self.plan.expected_queues(seq)
         };
-        let came = |queue: u32| {
+        let was_delivered = |queue: u32| {
             let arrived = &self.arrivals[queue as usize * streams + stream];
             self.plan
-                .place(queue, seq)
-                .is_some_and(|place| arrived.seen.contains(place))
+                .position(queue, seq)
+                .is_some_and(|position| arrived.seen.contains(position))
         };
-        queues.map(|queue| u64::from(!came(queue))).sum()
+        queues.map(|queue| u64::from(!was_delivered(queue))).sum()
     }
 
     /// Where the broker chooses the queue, a message must be in one of them: puts all into the first, and counts what is in several.
@@ -180,7 +180,7 @@ impl Received {
         let streams = usize::from(self.plan.streams);
         for index in streams..self.arrivals.len() {
             let arrived = std::mem::take(&mut self.arrivals[index]);
-            self.counts.duplicated += self.arrivals[index % streams].seen.absorb(&arrived.seen);
+            self.counts.duplicated += self.arrivals[index % streams].seen.merge(&arrived.seen);
         }
     }
 }
@@ -199,23 +199,23 @@ mod tests {
         }
     }
 
-    fn received(arguments: &str) -> Received {
-        Received::new(Arc::new(plan(arguments)), 16)
+    fn received(arguments: &str) -> DeliveryChecker {
+        DeliveryChecker::new(Arc::new(plan(arguments)), 16)
     }
 
-    const fn sent(count: u64) -> Sent<'static> {
-        Sent {
+    const fn sent(count: u64) -> SentStream<'static> {
+        SentStream {
             count,
             confirms: None,
         }
     }
 
     #[test]
-    fn all_that_was_sent_and_in_order() {
+    fn complete_ordered_run_has_no_anomalies() {
         let mut checker = received("--queues 2 --producers 2");
         for seq in 0..100 {
             for stream in [0, 1] {
-                checker.note(
+                checker.record(
                     u32::try_from(seq % 2).unwrap(),
                     stamp(stream, seq),
                     16,
@@ -223,27 +223,27 @@ mod tests {
                 );
             }
         }
-        let verdict = checker.judge(&[sent(100), sent(100)]);
+        let verdict = checker.verify(&[sent(100), sent(100)]);
         assert_eq!(
             verdict,
-            Verdict {
+            DeliveryVerdict {
                 expected: 200,
                 received: 200,
-                ..Verdict::default()
+                ..DeliveryVerdict::default()
             }
         );
     }
 
     #[test]
-    fn lost_and_confirmed() {
+    fn missing_confirmed_message_is_counted() {
         let mut checker = received("");
         for seq in [0, 1, 3, 4] {
-            checker.note(0, stamp(0, seq), 16, false);
+            checker.record(0, stamp(0, seq), 16, false);
         }
         let mut confirms = Confirms::default();
-        confirms.answer(3, true, true, 7).unwrap();
-        confirms.answer(6, false, false, 7).unwrap();
-        let verdict = checker.judge(&[Sent {
+        confirms.record_confirm(3, true, true, 7).unwrap();
+        confirms.record_confirm(6, false, false, 7).unwrap();
+        let verdict = checker.verify(&[SentStream {
             count: 7,
             confirms: Some(&confirms),
         }]);
@@ -256,23 +256,23 @@ mod tests {
     }
 
     #[test]
-    fn duplicated_is_not_reordered() {
+    fn duplicate_is_not_counted_as_reordered() {
         let mut checker = received("");
         for seq in [0, 1, 0, 2] {
-            checker.note(0, stamp(0, seq), 16, false);
+            checker.record(0, stamp(0, seq), 16, false);
         }
-        let counts = checker.judge(&[sent(3)]).counts;
+        let counts = checker.verify(&[sent(3)]).counts;
         assert_eq!(
             counts,
-            Counts {
+            AnomalyCounts {
                 duplicated: 1,
-                ..Counts::default()
+                ..AnomalyCounts::default()
             }
         );
     }
 
     #[test]
-    fn reordered_unless_it_was_held_before() {
+    fn late_message_is_reordered_unless_redelivered() {
         let mut checker = received("");
         for (seq, redelivered) in [
             (0, false),
@@ -282,34 +282,34 @@ mod tests {
             (3, true),
             (4, true),
         ] {
-            checker.note(0, stamp(0, seq), 16, redelivered);
+            checker.record(0, stamp(0, seq), 16, redelivered);
         }
-        let verdict = checker.judge(&[sent(6)]);
+        let verdict = checker.verify(&[sent(6)]);
         assert_eq!(
             verdict.counts,
-            Counts {
+            AnomalyCounts {
                 reordered: 1,
                 redelivered: 2,
-                ..Counts::default()
+                ..AnomalyCounts::default()
             }
         );
         assert_eq!(verdict.missing, 0);
     }
 
     #[test]
-    fn streams_have_orders_of_their_own() {
+    fn order_is_checked_per_stream() {
         let mut checker = received("--producers 2");
         for (stream, seq) in [(0, 5), (1, 0), (0, 6), (1, 1)] {
-            checker.note(0, stamp(stream, seq), 16, false);
+            checker.record(0, stamp(stream, seq), 16, false);
         }
-        assert_eq!(checker.counts, Counts::default());
+        assert_eq!(checker.counts, AnomalyCounts::default());
     }
 
     #[test]
-    fn wrong_queue_run_stream_and_size() {
+    fn misrouted_and_foreign_messages_are_counted() {
         let mut checker = received("--queues 2");
-        checker.note(1, stamp(0, 0), 16, false);
-        checker.note(
+        checker.record(1, stamp(0, 0), 16, false);
+        checker.record(
             0,
             Stamp {
                 run: 8,
@@ -318,58 +318,58 @@ mod tests {
             16,
             false,
         );
-        checker.note(0, stamp(1, 0), 16, false);
-        checker.note(0, stamp(0, 0), 15, false);
-        let verdict = checker.judge(&[sent(1)]);
+        checker.record(0, stamp(1, 0), 16, false);
+        checker.record(0, stamp(0, 0), 15, false);
+        let verdict = checker.verify(&[sent(1)]);
         assert_eq!(
             verdict.counts,
-            Counts {
+            AnomalyCounts {
                 misrouted: 1,
                 foreign: 3,
-                ..Counts::default()
+                ..AnomalyCounts::default()
             }
         );
         assert_eq!(verdict.missing, 1);
     }
 
     #[test]
-    fn two_consumers_of_a_queue() {
+    fn merge_detects_duplicate_across_consumers() {
         let (mut first, mut second) = (received(""), received(""));
         for seq in [0, 2, 4] {
-            first.note(0, stamp(0, seq), 16, false);
+            first.record(0, stamp(0, seq), 16, false);
         }
         for seq in [1, 3, 4] {
-            second.note(0, stamp(0, seq), 16, false);
+            second.record(0, stamp(0, seq), 16, false);
         }
         first.merge(&second);
-        let verdict = first.judge(&[sent(5)]);
+        let verdict = first.verify(&[sent(5)]);
         assert_eq!((verdict.missing, verdict.received), (0, 5));
         assert_eq!(
             verdict.counts,
-            Counts {
+            AnomalyCounts {
                 duplicated: 1,
-                ..Counts::default()
+                ..AnomalyCounts::default()
             }
         );
     }
 
     #[test]
-    fn fanout_wants_a_copy_in_every_queue() {
+    fn fanout_expects_delivery_from_every_queue() {
         let mut checker = received("--queues 3 --exchange-type fanout");
         for (queue, seq) in [(0, 0), (1, 0), (2, 0), (0, 1), (2, 1)] {
-            checker.note(queue, stamp(0, seq), 16, false);
+            checker.record(queue, stamp(0, seq), 16, false);
         }
-        let verdict = checker.judge(&[sent(2)]);
+        let verdict = checker.verify(&[sent(2)]);
         assert_eq!((verdict.expected, verdict.missing), (6, 1));
     }
 
     #[test]
-    fn a_hash_wants_one_copy_in_any_queue() {
+    fn consistent_hash_expects_one_delivery_from_any_queue() {
         let mut checker = received("--queues 3 --exchange-type x-consistent-hash");
         for (queue, seq) in [(0, 0), (2, 1), (1, 1)] {
-            checker.note(queue, stamp(0, seq), 16, false);
+            checker.record(queue, stamp(0, seq), 16, false);
         }
-        let verdict = checker.judge(&[sent(3)]);
+        let verdict = checker.verify(&[sent(3)]);
         assert_eq!((verdict.missing, verdict.received), (1, 2));
         assert_eq!(verdict.counts.duplicated, 1);
     }

@@ -2,7 +2,7 @@
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::rules::Rule;
+use crate::rules::QueueFeature;
 use crate::target::Target;
 use crate::workloads::Workload;
 
@@ -162,7 +162,7 @@ pub struct RulesOptions {
     pub urls: Urls,
     /// The rule that each message meets.
     #[arg(value_enum)]
-    pub rule: Rule,
+    pub rule: QueueFeature,
     /// Measured time.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
@@ -280,12 +280,12 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn a_load_takes_several_brokers() {
+    fn load_accepts_multiple_urls() {
         let cli =
             Cli::try_parse_from(["warren-bench", "load", "--url", "127.0.0.1:1,[::1]:2"]).unwrap();
         let Command::Load(load) = cli.command else {
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn another_machine_is_refused() {
+    fn non_loopback_url_is_rejected() {
         assert!(Cli::try_parse_from(["warren-bench", "load", "--url", "192.0.2.1:5672"]).is_err());
     }
 }

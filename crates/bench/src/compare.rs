@@ -5,9 +5,9 @@ use clap::ValueEnum as _;
 use serde_json::json;
 
 use crate::cli::CompareOptions;
-use crate::report::say;
+use crate::report::print_line;
 use crate::target::Target;
-use crate::workloads::{Times, Workload};
+use crate::workloads::{Workload, WorkloadSettings};
 use crate::{EXIT_FAILED, EXIT_LOST};
 
 /// One workload's rates, in the order of the rounds.
@@ -27,13 +27,13 @@ pub fn run(options: &CompareOptions) -> Result<u8> {
     } else {
         &options.names
     };
-    let times = Times {
+    let settings = WorkloadSettings {
         seconds: options.seconds,
         warmup: options.warmup,
         durable_queues: options.durable_queues,
     };
-    let (base_name, other_name) = (shown(&options.base), shown(&options.other));
-    say(&row("per second", &base_name, &other_name, "ratio"));
+    let (base_name, other_name) = (brokers_label(&options.base), brokers_label(&options.other));
+    print_line(&row("per second", &base_name, &other_name, "ratio"));
     let mut code = 0;
     let mut results = serde_json::Map::new();
     for &workload in names {
@@ -41,21 +41,21 @@ pub fn run(options: &CompareOptions) -> Result<u8> {
         for _ in 0..options.rounds {
             rates
                 .base
-                .extend(measure(workload, &options.base, &times, &mut code));
+                .extend(measure(workload, &options.base, &settings, &mut code));
             rates
                 .other
-                .extend(measure(workload, &options.other, &times, &mut code));
+                .extend(measure(workload, &options.other, &settings, &mut code));
         }
         let (base, other) = (median(&mut rates.base), median(&mut rates.other));
         let ratio = base
             .zip(other)
             .filter(|(base, _)| *base > 0.0)
             .map(|(base, other)| other / base);
-        say(&row(
+        print_line(&row(
             &workload.name(),
-            &number(base, 0),
-            &number(other, 0),
-            &number(ratio, 2),
+            &format_number(base, 0),
+            &format_number(other, 0),
+            &format_number(ratio, 2),
         ));
         let rounded = |value: Option<f64>| value.map(f64::round);
         results.insert(
@@ -64,17 +64,22 @@ pub fn run(options: &CompareOptions) -> Result<u8> {
         );
     }
     let (base, other, rounds) = (base_name, other_name, options.rounds);
-    say(&json!({ "command": "compare", "base": base, "other": other, "rounds": rounds, "workloads": results }).to_string());
+    print_line(&json!({ "command": "compare", "base": base, "other": other, "rounds": rounds, "workloads": results }).to_string());
     Ok(code)
 }
 
 /// One run's rate; what goes wrong is told and leaves its mark on the exit code, where a loss outweighs a failure.
-fn measure(workload: Workload, brokers: &[Target], times: &Times, code: &mut u8) -> Option<f64> {
-    let place = format!("{} on {}", workload.name(), shown(brokers));
-    let measured = match workload.run(brokers, times) {
+fn measure(
+    workload: Workload,
+    brokers: &[Target],
+    settings: &WorkloadSettings,
+    code: &mut u8,
+) -> Option<f64> {
+    let label = format!("{} on {}", workload.name(), brokers_label(brokers));
+    let measured = match workload.run(brokers, settings) {
         Ok(measured) => measured,
         Err(error) => {
-            eprintln!("warren-bench: {place}: {error:#}");
+            eprintln!("warren-bench: {label}: {error:#}");
             *code = if *code == EXIT_LOST {
                 EXIT_LOST
             } else {
@@ -84,7 +89,7 @@ fn measure(workload: Workload, brokers: &[Target], times: &Times, code: &mut u8)
         }
     };
     for error in &measured.errors {
-        eprintln!("warren-bench: {place}: {error}");
+        eprintln!("warren-bench: {label}: {error}");
         *code = if *code == EXIT_LOST {
             EXIT_LOST
         } else {
@@ -93,7 +98,7 @@ fn measure(workload: Workload, brokers: &[Target], times: &Times, code: &mut u8)
     }
     if measured.lost_confirmed > 0 {
         eprintln!(
-            "warren-bench: {place}: {} confirmed messages lost",
+            "warren-bench: {label}: {} confirmed messages lost",
             measured.lost_confirmed
         );
         *code = EXIT_LOST;
@@ -101,10 +106,10 @@ fn measure(workload: Workload, brokers: &[Target], times: &Times, code: &mut u8)
     Some(measured.per_second)
 }
 
-fn shown(brokers: &[Target]) -> String {
+fn brokers_label(brokers: &[Target]) -> String {
     match brokers {
-        [one] => one.shown.clone(),
-        [first, rest @ ..] => format!("{}+{}", first.shown, rest.len()),
+        [one] => one.label.clone(),
+        [first, rest @ ..] => format!("{}+{}", first.label, rest.len()),
         [] => String::new(),
     }
 }
@@ -113,7 +118,7 @@ fn row(name: &str, base: &str, other: &str, ratio: &str) -> String {
     format!("{name:<28}{base:>18}{other:>18}{ratio:>10}")
 }
 
-fn number(value: Option<f64>, digits: usize) -> String {
+fn format_number(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "failed".to_owned(), |value| format!("{value:.digits$}"))
 }
 
@@ -135,16 +140,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn medians() {
+    fn median_handles_empty_odd_and_even_counts() {
         assert_eq!(median(&mut []), None);
         assert_eq!(median(&mut [3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(&mut [4.0, 1.0]), Some(2.5));
     }
 
     #[test]
-    fn brokers_are_shown_by_address() {
+    fn broker_label_omits_credentials() {
         let one: Target = "amqp://u:secret@127.0.0.1:5672".parse().unwrap();
-        assert_eq!(shown(std::slice::from_ref(&one)), "127.0.0.1:5672");
-        assert_eq!(shown(&[one.clone(), one]), "127.0.0.1:5672+1");
+        assert_eq!(brokers_label(std::slice::from_ref(&one)), "127.0.0.1:5672");
+        assert_eq!(brokers_label(&[one.clone(), one]), "127.0.0.1:5672+1");
     }
 }

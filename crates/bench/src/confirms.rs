@@ -24,7 +24,7 @@ pub struct Confirms {
 
 impl Confirms {
     /// Messages below `end` have been written by now.
-    pub fn wrote(&mut self, end: u64, now_us: u32) {
+    pub fn record_write(&mut self, end: u64, now_us: u32) {
         self.written.push_back((end, now_us));
     }
 
@@ -32,7 +32,7 @@ impl Confirms {
     ///
     /// # Errors
     /// If there is no such message.
-    pub fn answer(&mut self, tag: u64, multiple: bool, ack: bool, sent: u64) -> Result<()> {
+    pub fn record_confirm(&mut self, tag: u64, multiple: bool, ack: bool, sent: u64) -> Result<()> {
         ensure!(tag <= sent, "the broker confirmed message {tag} of {sent}");
         // A tag of 0 with `multiple` answers for all that has been sent.
         let end = if tag == 0 { sent } else { tag };
@@ -42,41 +42,41 @@ impl Confirms {
             end.saturating_sub(1)
         };
         for seq in start..end {
-            if !self.is_answered(seq) {
-                let answer = if ack {
+            if !self.is_settled(seq) {
+                let settled = if ack {
                     &mut self.acked
                 } else {
                     &mut self.nacked
                 };
-                answer.insert(seq);
+                settled.insert(seq);
             }
         }
-        while self.is_answered(self.low) {
+        while self.is_settled(self.low) {
             self.low += 1;
         }
         Ok(())
     }
 
     /// Times every block that is now answered for; called once a read.
-    pub fn measure(&mut self, now_us: u32, record: bool) {
-        while let Some(&(end, at)) = self.written.front() {
+    pub fn record_latencies(&mut self, now_us: u32, record: bool) {
+        while let Some(&(end, written_us)) = self.written.front() {
             if end > self.low {
                 return;
             }
             self.written.pop_front();
             if record {
-                self.latency.record(now_us.wrapping_sub(at));
+                self.latency.record(now_us.wrapping_sub(written_us));
             }
         }
     }
 
     #[inline]
-    fn is_answered(&self, seq: u64) -> bool {
+    fn is_settled(&self, seq: u64) -> bool {
         self.acked.contains(seq) || self.nacked.contains(seq)
     }
 
     /// How many messages have an answer.
-    pub const fn answered(&self) -> u64 {
+    pub const fn settled(&self) -> u64 {
         self.acked.count() + self.nacked.count()
     }
 
@@ -106,38 +106,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn single_multiple_and_out_of_order() {
+    fn single_cumulative_and_out_of_order_confirms_are_tracked() {
         let mut confirms = Confirms::default();
-        confirms.answer(3, false, true, 10).unwrap();
-        assert_eq!((confirms.answered(), confirms.low), (1, 0));
-        confirms.answer(5, true, false, 10).unwrap();
+        confirms.record_confirm(3, false, true, 10).unwrap();
+        assert_eq!((confirms.settled(), confirms.low), (1, 0));
+        confirms.record_confirm(5, true, false, 10).unwrap();
         assert_eq!(
             (confirms.acked(), confirms.nacked(), confirms.low),
             (1, 4, 5)
         );
         assert!(confirms.is_acked(2) && !confirms.is_acked(3));
-        confirms.answer(0, true, true, 10).unwrap();
-        assert_eq!((confirms.answered(), confirms.low), (10, 10));
+        confirms.record_confirm(0, true, true, 10).unwrap();
+        assert_eq!((confirms.settled(), confirms.low), (10, 10));
     }
 
     #[test]
-    fn a_repeated_or_unknown_answer_changes_nothing() {
+    fn repeated_confirm_is_ignored_and_unknown_tag_fails() {
         let mut confirms = Confirms::default();
-        confirms.answer(1, false, true, 2).unwrap();
-        confirms.answer(1, false, false, 2).unwrap();
+        confirms.record_confirm(1, false, true, 2).unwrap();
+        confirms.record_confirm(1, false, false, 2).unwrap();
         assert_eq!((confirms.acked(), confirms.nacked()), (1, 0));
-        assert!(confirms.answer(3, false, true, 2).is_err());
+        assert!(confirms.record_confirm(3, false, true, 2).is_err());
     }
 
     #[test]
-    fn a_block_is_timed_when_all_of_it_is_answered() {
+    fn block_latency_is_recorded_once_fully_settled() {
         let mut confirms = Confirms::default();
-        confirms.wrote(2, 100);
-        confirms.answer(1, false, true, 2).unwrap();
-        confirms.measure(150, true);
+        confirms.record_write(2, 100);
+        confirms.record_confirm(1, false, true, 2).unwrap();
+        confirms.record_latencies(150, true);
         assert_eq!(confirms.latency().percentile_us(1.0), None);
-        confirms.answer(2, false, true, 2).unwrap();
-        confirms.measure(180, true);
+        confirms.record_confirm(2, false, true, 2).unwrap();
+        confirms.record_latencies(180, true);
         assert_eq!(confirms.latency().percentile_us(1.0), Some(80));
     }
 }

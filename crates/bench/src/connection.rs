@@ -9,7 +9,7 @@ use warren_protocol::{Method, ShortStr};
 use crate::target::Target;
 
 /// How long an answer may take.
-const ANSWER: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Connects, opens the virtual host and one channel. `name` is shown by the broker.
 ///
@@ -20,16 +20,16 @@ pub fn open(target: &Target, name: &str) -> Result<Connection> {
     let login = Login {
         user: target.user.as_bytes(),
         password: target.password.as_bytes(),
-        vhost: short(&target.vhost)?,
+        vhost: short_str(&target.vhost)?,
         properties: &[("product", "warren-bench"), ("connection_name", name)],
         ..Login::guest()
     };
-    Connection::open(target.address, login, ANSWER)
-        .with_context(|| format!("connecting to {}", target.shown))
+    Connection::open(target.address, login, REPLY_TIMEOUT)
+        .with_context(|| format!("connecting to {}", target.label))
 }
 
 /// An error if the broker closes the connection or the channel, or cancels a consumer.
-pub fn refuse_close(method: &Method<'_>) -> Result<()> {
+pub fn ensure_not_closed(method: &Method<'_>) -> Result<()> {
     Closed::check(method)?;
     if let Method::BasicCancel(cancel) = method {
         bail!(
@@ -44,7 +44,7 @@ pub fn refuse_close(method: &Method<'_>) -> Result<()> {
 ///
 /// # Errors
 /// If it is longer than 255 bytes.
-pub fn short(text: &str) -> Result<ShortStr<'_>> {
+pub fn short_str(text: &str) -> Result<ShortStr<'_>> {
     ShortStr::new(text.as_bytes())
         .with_context(|| format!("{text}: longer than {} bytes", ShortStr::MAX))
 }

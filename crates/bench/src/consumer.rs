@@ -8,15 +8,15 @@ use warren_client::{CHANNEL, Connection, request};
 use warren_protocol::{BasicAck, Method};
 
 use crate::body::Stamp;
-use crate::checker::Received;
-use crate::deliveries::Deliveries;
+use crate::checker::DeliveryChecker;
+use crate::deliveries::DeliveryParser;
 use crate::histogram::Histogram;
 use crate::meter::Meter;
 use crate::plan::Plan;
 
 /// How a consumer acknowledges.
 #[derive(Clone, Copy, Debug)]
-pub struct Acks {
+pub struct AckSettings {
     /// Deliveries in advance; 0: no acknowledgements.
     pub prefetch: u16,
     /// One ack for all that a read brought.
@@ -28,17 +28,17 @@ pub struct Acks {
 pub struct Consumer {
     index: usize,
     connection: Connection,
-    acks: Acks,
-    received: Received,
+    acks: AckSettings,
+    received: DeliveryChecker,
     latency: Histogram,
     deliveries: u64,
 }
 
 /// A consumer's results.
 #[derive(Debug)]
-pub struct Consumed {
+pub struct ConsumerResult {
     /// The messages.
-    pub received: Received,
+    pub received: DeliveryChecker,
     /// Times from a block's write to a delivery's read.
     pub latency: Histogram,
     /// Why it ended early.
@@ -56,17 +56,17 @@ impl Consumer {
         size: u32,
         index: usize,
         consumers: usize,
-        acks: Acks,
+        acks: AckSettings,
     ) -> Result<Self> {
         if acks.prefetch > 0 {
             connection.call(request::prefetch(acks.prefetch))?;
         }
-        for queue in queues_of(index, consumers, plan.queues.len()) {
+        for queue in assigned_queues(index, consumers, plan.queues.len()) {
             let tag = queue.to_string();
             let no_ack = acks.prefetch == 0;
             connection.call(request::consume(&plan.queues[queue], &tag, no_ack))?;
         }
-        let received = Received::new(Arc::clone(plan), size);
+        let received = DeliveryChecker::new(Arc::clone(plan), size);
         Ok(Self {
             index,
             connection,
@@ -78,9 +78,9 @@ impl Consumer {
     }
 
     /// Consumes until it is told to stop.
-    pub fn run(mut self, meter: &Meter) -> Consumed {
+    pub fn run(mut self, meter: &Meter) -> ConsumerResult {
         let error = self.consume(meter).err();
-        Consumed {
+        ConsumerResult {
             received: self.received,
             latency: self.latency,
             error,
@@ -88,7 +88,7 @@ impl Consumer {
     }
 
     fn consume(&mut self, meter: &Meter) -> Result<()> {
-        let mut parser = Deliveries::new(self.connection.frame_max);
+        let mut parser = DeliveryParser::new(self.connection.frame_max);
         let mut acks = Vec::new();
         while !meter.consuming_stopped() {
             let connection = &mut self.connection;
@@ -101,21 +101,26 @@ impl Consumer {
                 continue;
             }
             acks.clear();
-            self.take(&mut parser, &mut acks, meter)?;
+            self.process_deliveries(&mut parser, &mut acks, meter)?;
             self.connection.send(&acks).context("acknowledging")?;
         }
         Ok(())
     }
 
     /// Notes the deliveries that have come in whole, and writes their acks.
-    fn take(&mut self, parser: &mut Deliveries, acks: &mut Vec<u8>, meter: &Meter) -> Result<()> {
+    fn process_deliveries(
+        &mut self,
+        parser: &mut DeliveryParser,
+        acks: &mut Vec<u8>,
+        meter: &Meter,
+    ) -> Result<()> {
         let (now_us, recording) = (meter.now_us(), meter.is_recording());
         let each_acked = self.acks.prefetch > 0 && !self.acks.multiple;
         let (received, latency) = (&mut self.received, &mut self.latency);
         let (mut count, mut last) = (0, 0);
-        let used = parser.take(self.connection.input.unread(), |delivery| {
+        let used = parser.parse(self.connection.input.unread(), |delivery| {
             let stamp = Stamp::from_bytes(delivery.head);
-            received.note(delivery.queue, stamp, delivery.size, delivery.redelivered);
+            received.record(delivery.queue, stamp, delivery.size, delivery.redelivered);
             if recording {
                 latency.record(now_us.wrapping_sub(stamp.sent_us));
             }
@@ -132,7 +137,10 @@ impl Consumer {
             }
             self.deliveries += count;
             meter.received[self.index].store(self.deliveries, Ordering::Relaxed);
-            meter.fresh[self.index].store(self.received.fresh(self.deliveries), Ordering::Relaxed);
+            meter.distinct[self.index].store(
+                self.received.distinct_lower_bound(self.deliveries),
+                Ordering::Relaxed,
+            );
         }
         Ok(())
     }
@@ -148,7 +156,7 @@ fn write_ack(out: &mut Vec<u8>, delivery_tag: u64, multiple: bool) {
 }
 
 /// The queues of one consumer: every `consumers`th, or, where there are more consumers than queues, one queue for several.
-fn queues_of(index: usize, consumers: usize, queues: usize) -> impl Iterator<Item = usize> {
+fn assigned_queues(index: usize, consumers: usize, queues: usize) -> impl Iterator<Item = usize> {
     (index % queues..queues).step_by(consumers)
 }
 
@@ -157,26 +165,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_queue_has_a_consumer_and_every_consumer_a_queue() {
+    fn assignment_covers_all_queues_and_consumers() {
         for (consumers, queues) in [(1, 1), (1, 8), (3, 8), (8, 3), (5, 5)] {
-            let mut had = vec![0; queues];
+            let mut consumer_counts = vec![0; queues];
             for index in 0..consumers {
-                let mine: Vec<usize> = queues_of(index, consumers, queues).collect();
+                let mine: Vec<usize> = assigned_queues(index, consumers, queues).collect();
                 assert!(!mine.is_empty());
-                mine.iter().for_each(|queue| had[*queue] += 1);
+                mine.iter().for_each(|queue| consumer_counts[*queue] += 1);
             }
             assert!(
-                had.iter().all(|count| *count > 0),
-                "{consumers} consumers, {queues} queues: {had:?}"
+                consumer_counts.iter().all(|count| *count > 0),
+                "{consumers} consumers, {queues} queues: {consumer_counts:?}"
             );
             if consumers <= queues {
-                assert!(had.iter().all(|count| *count == 1));
+                assert!(consumer_counts.iter().all(|count| *count == 1));
             }
         }
     }
 
     #[test]
-    fn acks_are_what_the_protocol_reads() {
+    fn written_ack_decodes() {
         let mut bytes = Vec::new();
         write_ack(&mut bytes, 1 << 40, true);
         let frame = warren_protocol::parse_frame(&bytes, 4096).unwrap().unwrap();

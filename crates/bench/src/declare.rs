@@ -10,48 +10,48 @@ use warren_client::Connection;
 
 use crate::cli::{DeclareOptions, Phase};
 use crate::connection;
-use crate::load::unique;
+use crate::load::unique_run_id;
 use crate::plan::binding;
-use crate::report::say;
+use crate::report::print_line;
 use crate::topology::{self, declare_exchange, pipeline, queue_arguments, write_bind, write_queue};
 
 /// The results, phase by phase.
 #[derive(Debug)]
-pub struct Report {
-    phases: Vec<Measured>,
+pub struct DeclareReport {
+    phases: Vec<PhaseResult>,
 }
 
 /// One phase.
 #[derive(Clone, Copy, Debug)]
-struct Measured {
+struct PhaseResult {
     phase: Phase,
     done: usize,
     took: Duration,
 }
 
-impl Measured {
+impl PhaseResult {
     fn per_second(&self) -> f64 {
         self.done as f64 / self.took.as_secs_f64().max(1e-9)
     }
 }
 
-impl Report {
+impl DeclareReport {
     /// The rate of the first phase, for a workload of one phase.
     pub fn first_per_second(&self) -> f64 {
-        self.phases.first().map_or(0.0, Measured::per_second)
+        self.phases.first().map_or(0.0, PhaseResult::per_second)
     }
 
     /// Prints a line a phase and a line of JSON.
     pub fn print(&self) {
         for measured in &self.phases {
             let (name, took) = (measured.phase.name(), measured.took.as_secs_f64());
-            say(&format!(
+            print_line(&format!(
                 "{name:<20} {:>10.0}/s  ({} in {took:.2} s)",
                 measured.per_second(),
                 measured.done
             ));
         }
-        say(&self.json().to_string());
+        print_line(&self.json().to_string());
     }
 
     fn json(&self) -> Value {
@@ -75,30 +75,30 @@ impl Report {
 ///
 /// # Errors
 /// If the broker cannot be reached, refuses, or does not answer.
-pub fn run(options: &DeclareOptions) -> Result<Report> {
-    let (unique, _) = unique();
-    let mut made = Made {
+pub fn run(options: &DeclareOptions) -> Result<DeclareReport> {
+    let (unique, _) = unique_run_id();
+    let mut declared = DeclaredObjects {
         prefix: format!("bench.{unique}"),
         queues: Vec::new(),
         exchange: String::new(),
     };
-    let outcome = measure(options, &mut made);
-    let deleted = topology::delete(&options.urls.url, &made.queues, &made.exchange);
+    let outcome = measure(options, &mut declared);
+    let deleted = topology::delete(&options.urls.url, &declared.queues, &declared.exchange);
     let report = outcome?;
     deleted.context("deleting what was declared")?;
     Ok(report)
 }
 
 /// The objects to delete at the end.
-struct Made {
+struct DeclaredObjects {
     prefix: String,
     queues: Vec<String>,
     exchange: String,
 }
 
-impl Made {
+impl DeclaredObjects {
     /// New names, noted before they are used.
-    fn queues(&mut self, count: u32) -> std::ops::Range<usize> {
+    fn add_queues(&mut self, count: u32) -> std::ops::Range<usize> {
         let from = self.queues.len();
         let to = from + count as usize;
         self.queues
@@ -107,42 +107,50 @@ impl Made {
     }
 }
 
-fn measure(options: &DeclareOptions, made: &mut Made) -> Result<Report> {
+fn measure(options: &DeclareOptions, declared: &mut DeclaredObjects) -> Result<DeclareReport> {
     let mut connection = connection::open(
         options.urls.url.first().context("no --url")?,
         "warren-bench declare",
     )?;
-    let mut report = Report { phases: Vec::new() };
-    let mut bound = Bound::default();
+    let mut report = DeclareReport { phases: Vec::new() };
+    let mut targets = BindingTargets::default();
     for phase in Phase::ALL {
         if !options.phases.is_empty() && !options.phases.contains(&phase) {
             continue;
         }
         let measured = match phase {
-            Phase::Queues => queues(options, made, &mut connection, 1),
-            Phase::QueuesPipelined => queues(options, made, &mut connection, options.window),
-            Phase::Bindings => bindings(options, made, &mut connection, 1, &mut bound),
-            Phase::BindingsPipelined => {
-                bindings(options, made, &mut connection, options.window, &mut bound)
+            Phase::Queues => measure_queues(options, declared, &mut connection, 1),
+            Phase::QueuesPipelined => {
+                measure_queues(options, declared, &mut connection, options.window)
             }
+            Phase::Bindings => {
+                measure_bindings(options, declared, &mut connection, 1, &mut targets)
+            }
+            Phase::BindingsPipelined => measure_bindings(
+                options,
+                declared,
+                &mut connection,
+                options.window,
+                &mut targets,
+            ),
         };
         let (done, took) = measured.with_context(|| phase.name())?;
-        report.phases.push(Measured { phase, done, took });
+        report.phases.push(PhaseResult { phase, done, took });
     }
     connection.close()?;
     Ok(report)
 }
 
-fn queues(
+fn measure_queues(
     options: &DeclareOptions,
-    made: &mut Made,
+    declared: &mut DeclaredObjects,
     connection: &mut Connection,
     window: u32,
 ) -> Result<(usize, Duration)> {
-    let names = made.queues(options.count);
-    let names = &made.queues[names];
+    let names = declared.add_queues(options.count);
+    let names = &declared.queues[names];
     let arguments = queue_arguments(None);
-    timed(
+    timed_pipeline(
         options,
         connection,
         window,
@@ -153,29 +161,29 @@ fn queues(
 
 /// The queues that bindings lead to, and how many bindings there are.
 #[derive(Default)]
-struct Bound {
+struct BindingTargets {
     queues: std::ops::Range<usize>,
     bindings: u32,
 }
 
-fn bindings(
+fn measure_bindings(
     options: &DeclareOptions,
-    made: &mut Made,
+    declared: &mut DeclaredObjects,
     connection: &mut Connection,
     window: u32,
-    bound: &mut Bound,
+    targets: &mut BindingTargets,
 ) -> Result<(usize, Duration)> {
-    if bound.queues.is_empty() {
-        made.exchange.clone_from(&made.prefix);
+    if targets.queues.is_empty() {
+        declared.exchange.clone_from(&declared.prefix);
         declare_exchange(
             connection,
-            &made.exchange,
+            &declared.exchange,
             options.exchange_type,
             !options.transient,
         )?;
-        bound.queues = made.queues(options.queues);
+        targets.queues = declared.add_queues(options.queues);
         let arguments = queue_arguments(None);
-        let names = &made.queues[bound.queues.clone()];
+        let names = &declared.queues[targets.queues.clone()];
         pipeline(
             connection,
             names.len(),
@@ -185,10 +193,10 @@ fn bindings(
             |index, out| write_queue(out, &names[index], !options.transient, &arguments),
         )?;
     }
-    let first = bound.bindings;
-    bound.bindings += options.count;
-    let names = &made.queues[bound.queues.clone()];
-    timed(
+    let first = targets.bindings;
+    targets.bindings += options.count;
+    let names = &declared.queues[targets.queues.clone()];
+    timed_pipeline(
         options,
         connection,
         window,
@@ -202,28 +210,28 @@ fn bindings(
             write_bind(
                 out,
                 &names[binding.queue as usize],
-                &made.exchange,
+                &declared.exchange,
                 &binding,
             )
         },
     )
 }
 
-fn timed(
+fn timed_pipeline(
     options: &DeclareOptions,
     connection: &mut Connection,
     window: u32,
-    answer: &'static str,
+    reply: &'static str,
     write: impl FnMut(usize, &mut Vec<u8>) -> Result<()>,
 ) -> Result<(usize, Duration)> {
-    let longest = Duration::from_secs(options.seconds.into());
+    let time_limit = Duration::from_secs(options.seconds.into());
     let start = Instant::now();
     let done = pipeline(
         connection,
         options.count as usize,
         window,
-        longest,
-        answer,
+        time_limit,
+        reply,
         write,
     )?;
     Ok((done, start.elapsed()))

@@ -7,11 +7,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use warren_protocol::{FrameKind, Method, parse_content_header, parse_frame};
 
 use crate::body::STAMP_LEN;
-use crate::connection::refuse_close;
+use crate::connection::ensure_not_closed;
 
 /// One delivery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Delivery {
+pub struct ParsedDelivery {
     /// The queue's index.
     pub queue: u32,
     /// Its number on the channel.
@@ -26,27 +26,27 @@ pub struct Delivery {
 
 /// The kind of frame that must come next.
 #[derive(Clone, Copy, Debug)]
-enum Awaits {
+enum ExpectedFrame {
     Method,
     Header,
-    Body { got: u64 },
+    Body { received: u64 },
 }
 
 /// The parser's state between reads.
 #[derive(Debug)]
-pub struct Deliveries {
-    awaits: Awaits,
-    current: Delivery,
+pub struct DeliveryParser {
+    expecting: ExpectedFrame,
+    current: ParsedDelivery,
     frame_max: u32,
 }
 
 /// Class and method id of `basic.deliver`, as they stand on the wire.
 const DELIVER: [u8; 4] = [0, 60, 0, 60];
 
-impl Deliveries {
+impl DeliveryParser {
     /// For a connection with that largest frame.
     pub const fn new(frame_max: u32) -> Self {
-        let current = Delivery {
+        let current = ParsedDelivery {
             queue: 0,
             tag: 0,
             redelivered: false,
@@ -54,7 +54,7 @@ impl Deliveries {
             head: [0; STAMP_LEN],
         };
         Self {
-            awaits: Awaits::Method,
+            expecting: ExpectedFrame::Method,
             current,
             frame_max,
         }
@@ -65,26 +65,28 @@ impl Deliveries {
     /// # Errors
     /// On anything malformed, and if the broker closes or cancels.
     #[inline]
-    pub fn take(&mut self, bytes: &[u8], mut each: impl FnMut(&Delivery)) -> Result<usize> {
+    pub fn parse(&mut self, bytes: &[u8], mut each: impl FnMut(&ParsedDelivery)) -> Result<usize> {
         let mut used = 0;
         while let Some(frame) = parse_frame(&bytes[used..], self.frame_max)? {
             used += frame.wire_len();
-            let complete = match (frame.kind, self.awaits) {
-                (FrameKind::Method, Awaits::Method) => self.method(frame.payload)?,
-                (FrameKind::Header, Awaits::Header) => self.header(frame.payload)?,
-                (FrameKind::Body, Awaits::Body { got }) => self.body(frame.payload, got)?,
+            let complete = match (frame.kind, self.expecting) {
+                (FrameKind::Method, ExpectedFrame::Method) => self.parse_method(frame.payload)?,
+                (FrameKind::Header, ExpectedFrame::Header) => self.parse_header(frame.payload)?,
+                (FrameKind::Body, ExpectedFrame::Body { received }) => {
+                    self.parse_body(frame.payload, received)?
+                }
                 (FrameKind::Heartbeat, _) => false,
                 // A close of the whole connection may cut a content short.
-                (FrameKind::Method, Awaits::Header | Awaits::Body { .. }) => {
-                    refuse_close(&Method::decode(frame.payload)?)?;
+                (FrameKind::Method, ExpectedFrame::Header | ExpectedFrame::Body { .. }) => {
+                    ensure_not_closed(&Method::decode(frame.payload)?)?;
                     bail!("a method frame within a content");
                 }
-                (kind @ (FrameKind::Header | FrameKind::Body), awaits) => {
-                    bail!("a {kind:?} frame where the {awaits:?} of a content was due")
+                (kind @ (FrameKind::Header | FrameKind::Body), expecting) => {
+                    bail!("a {kind:?} frame where the {expecting:?} of a content was due")
                 }
             };
             if complete {
-                self.awaits = Awaits::Method;
+                self.expecting = ExpectedFrame::Method;
                 each(&self.current);
             }
         }
@@ -92,42 +94,42 @@ impl Deliveries {
     }
 
     #[inline]
-    fn method(&mut self, payload: &[u8]) -> Result<bool> {
+    fn parse_method(&mut self, payload: &[u8]) -> Result<bool> {
         let Some(rest) = payload.strip_prefix(&DELIVER) else {
-            refuse_close(&Method::decode(payload)?)?;
+            ensure_not_closed(&Method::decode(payload)?)?;
             return Ok(false);
         };
-        let (queue, tag, redelivered) =
-            deliver(rest).context("basic.deliver: cut short, or an unknown consumer tag")?;
-        self.current = Delivery {
+        let (queue, tag, redelivered) = parse_deliver_arguments(rest)
+            .context("basic.deliver: cut short, or an unknown consumer tag")?;
+        self.current = ParsedDelivery {
             queue,
             tag,
             redelivered,
             size: 0,
             head: [0; STAMP_LEN],
         };
-        self.awaits = Awaits::Header;
+        self.expecting = ExpectedFrame::Header;
         Ok(false)
     }
 
     #[inline]
-    fn header(&mut self, payload: &[u8]) -> Result<bool> {
+    fn parse_header(&mut self, payload: &[u8]) -> Result<bool> {
         self.current.size = parse_content_header(payload)?.body_size;
-        self.awaits = Awaits::Body { got: 0 };
+        self.expecting = ExpectedFrame::Body { received: 0 };
         Ok(self.current.size == 0)
     }
 
     #[inline]
-    fn body(&mut self, payload: &[u8], got: u64) -> Result<bool> {
+    fn parse_body(&mut self, payload: &[u8], received: u64) -> Result<bool> {
         // Nearly always the stamp comes in one piece; a broker may cut where it likes.
-        match (got, payload.first_chunk()) {
+        match (received, payload.first_chunk()) {
             (0, Some(head)) => self.current.head = *head,
             (0..STAMP_END, _) => {
                 for (to, from) in self
                     .current
                     .head
                     .iter_mut()
-                    .skip(usize::try_from(got)?)
+                    .skip(usize::try_from(received)?)
                     .zip(payload)
                 {
                     *to = *from;
@@ -135,14 +137,14 @@ impl Deliveries {
             }
             (STAMP_END.., _) => {}
         }
-        let got = got + payload.len() as u64;
-        self.awaits = Awaits::Body { got };
+        let received = received + payload.len() as u64;
+        self.expecting = ExpectedFrame::Body { received };
         ensure!(
-            got <= self.current.size,
-            "a body of {got} bytes where {} were announced",
+            received <= self.current.size,
+            "a body of {received} bytes where {} were announced",
             self.current.size
         );
-        Ok(got == self.current.size)
+        Ok(received == self.current.size)
     }
 }
 
@@ -150,7 +152,7 @@ const STAMP_END: u64 = STAMP_LEN as u64;
 
 /// Queue, delivery tag and redelivered flag from the arguments of `basic.deliver`.
 #[inline]
-fn deliver(arguments: &[u8]) -> Option<(u32, u64, bool)> {
+fn parse_deliver_arguments(arguments: &[u8]) -> Option<(u32, u64, bool)> {
     let (&length, rest) = arguments.split_first()?;
     let (consumer, rest) = rest.split_at_checked(length as usize)?;
     let mut queue = 0u32;
@@ -170,7 +172,7 @@ mod tests {
     use super::*;
     use warren_protocol::{BasicAck, ConnectionClose, ShortStr, write_deliver, write_heartbeat};
 
-    fn stream(frame_max: u32) -> (Vec<u8>, Vec<Delivery>) {
+    fn stream(frame_max: u32) -> (Vec<u8>, Vec<ParsedDelivery>) {
         let mut bytes = Vec::new();
         let mut expected = Vec::new();
         for (index, size) in [16usize, 0, 5, 40, 9000, 16].into_iter().enumerate() {
@@ -199,9 +201,9 @@ mod tests {
             })
             .write(1, &mut bytes);
             let mut head = [0; STAMP_LEN];
-            let known = size.min(STAMP_LEN);
-            head[..known].copy_from_slice(&body[..known]);
-            expected.push(Delivery {
+            let head_len = size.min(STAMP_LEN);
+            head[..head_len].copy_from_slice(&body[..head_len]);
+            expected.push(ParsedDelivery {
                 queue,
                 tag,
                 redelivered: index == 2,
@@ -213,15 +215,15 @@ mod tests {
     }
 
     #[test]
-    fn however_reads_cut_the_stream() {
+    fn deliveries_parse_at_any_read_boundary() {
         for frame_max in [4096, 15, 131_072] {
             let (bytes, expected) = stream(frame_max);
             for step in [1, 7, 100, bytes.len()] {
-                let mut parser = Deliveries::new(131_072);
+                let mut parser = DeliveryParser::new(131_072);
                 let (mut seen, mut used) = (Vec::new(), 0);
                 for end in (step..bytes.len() + step).step_by(step) {
                     used += parser
-                        .take(&bytes[used..end.min(bytes.len())], |delivery| {
+                        .parse(&bytes[used..end.min(bytes.len())], |delivery| {
                             seen.push(*delivery)
                         })
                         .unwrap();
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_close_is_told() {
+    fn connection_close_is_reported() {
         let mut bytes = Vec::new();
         let reply_text = ShortStr::from_static("CONNECTION_FORCED - bye");
         let close = ConnectionClose {
@@ -243,17 +245,17 @@ mod tests {
             method_id: 0,
         };
         Method::ConnectionClose(close).write(0, &mut bytes);
-        let error = Deliveries::new(4096)
-            .take(&bytes, |_| {})
+        let error = DeliveryParser::new(4096)
+            .parse(&bytes, |_| {})
             .unwrap_err()
             .to_string();
         assert!(error.contains("320 CONNECTION_FORCED - bye"), "{error}");
     }
 
     #[test]
-    fn frames_out_of_order_are_refused() {
+    fn unexpected_body_frame_is_rejected() {
         let mut bytes = Vec::new();
         warren_protocol::write_frame(&mut bytes, FrameKind::Body, 1, b"x");
-        assert!(Deliveries::new(4096).take(&bytes, |_| {}).is_err());
+        assert!(DeliveryParser::new(4096).parse(&bytes, |_| {}).is_err());
     }
 }

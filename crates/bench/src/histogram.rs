@@ -32,7 +32,7 @@ impl Histogram {
     }
 
     /// Adds another's counts.
-    pub fn absorb(&mut self, other: &Self) {
+    pub fn merge(&mut self, other: &Self) {
         for (mine, theirs) in self.buckets.iter_mut().zip(&other.buckets) {
             *mine += theirs;
         }
@@ -41,8 +41,8 @@ impl Histogram {
     }
 
     /// The value that `share` (0 to 1) of all values do not exceed; `None` if there are none.
-    pub fn percentile_us(&self, share: f64) -> Option<u32> {
-        let rank = ((self.count as f64 * share).ceil() as u64).clamp(1, self.count.max(1));
+    pub fn percentile_us(&self, quantile: f64) -> Option<u32> {
+        let rank = ((self.count as f64 * quantile).ceil() as u64).clamp(1, self.count.max(1));
         let mut below = 0;
         for (bucket, count) in self.buckets.iter().enumerate() {
             below += count;
@@ -88,17 +88,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_lies_in_its_bucket() {
+    fn value_is_within_bucket_bounds() {
         for value in (0..5000).chain([65_535, 65_536, 1 << 30, u32::MAX - 1, u32::MAX]) {
-            let at = bucket(value);
-            assert!(value <= ceiling(at), "{value}");
-            assert!(at == 0 || value > ceiling(at - 1), "{value}");
+            let index = bucket(value);
+            assert!(value <= ceiling(index), "{value}");
+            assert!(index == 0 || value > ceiling(index - 1), "{value}");
         }
         assert!(bucket(u32::MAX) < BUCKETS);
     }
 
     #[test]
-    fn percentiles_are_near() {
+    fn percentile_is_within_bucket_precision() {
         let mut times = Histogram::default();
         assert_eq!(times.percentile_us(0.5), None);
         for value in 1..=1000 {

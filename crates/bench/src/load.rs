@@ -8,22 +8,22 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, anyhow};
 
 use crate::body::Stamp;
-use crate::checker::{Received, Sent};
+use crate::checker::{DeliveryChecker, SentStream};
 use crate::cli::LoadOptions;
 use crate::connection;
-use crate::consumer::{Acks, Consumed, Consumer};
+use crate::consumer::{AckSettings, Consumer, ConsumerResult};
 use crate::histogram::Histogram;
-use crate::meter::{Meter, Sample, sum};
+use crate::meter::{Meter, MeterSample, sum};
 use crate::plan::Plan;
-use crate::producer::{Pace, Produced, Producer};
-use crate::report::{Outcome, Report};
-use crate::ring::{Ring, Shape};
+use crate::producer::{Producer, ProducerResult, ProducerSettings};
+use crate::report::{LoadReport, RunTotals};
+use crate::ring::{MessageShape, PublishRing};
 use crate::topology;
 
 /// How often the main thread looks.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// No delivery for so long means that none comes any more.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default limits of the backlog: deliveries, and bytes of their bodies.
 const BACKLOG: u64 = 200_000;
 const BACKLOG_BYTES: u64 = 64 << 20;
@@ -35,13 +35,13 @@ const UNCONSUMED_BYTES: u64 = 1 << 30;
 ///
 /// # Errors
 /// If it cannot begin. Later errors are in the report.
-pub fn run(options: &LoadOptions) -> Result<Report> {
+pub fn run(options: &LoadOptions) -> Result<LoadReport> {
     let targets = &options.urls.url;
     let first = targets.first().context("no --url")?;
     if let Some(exchange) = &options.exchange {
-        topology::require_free(first, exchange)?;
+        topology::ensure_exchange_absent(first, exchange)?;
     }
-    let (unique, run) = unique();
+    let (unique, run) = unique_run_id();
     let plan = Arc::new(Plan::new(options, &unique, run));
     let outcome = declare_and_drive(options, &plan);
     let deleted = topology::delete(targets, &plan.queues, &plan.exchange);
@@ -56,7 +56,7 @@ pub fn run(options: &LoadOptions) -> Result<Report> {
 }
 
 /// A name, and a number for messages, that other runs do not use: from the clock and the process.
-pub fn unique() -> (String, u16) {
+pub fn unique_run_id() -> (String, u16) {
     let nanoseconds = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_nanos() as u64);
@@ -67,7 +67,7 @@ pub fn unique() -> (String, u16) {
     )
 }
 
-fn declare_and_drive(options: &LoadOptions, plan: &Arc<Plan>) -> Result<Report> {
+fn declare_and_drive(options: &LoadOptions, plan: &Arc<Plan>) -> Result<LoadReport> {
     // Connections go to the brokers in turn: the first to declare, then the consumers', then the producers'.
     let mut targets = options.urls.url.iter().cycle().zip(0..);
     let mut connect = || {
@@ -79,7 +79,7 @@ fn declare_and_drive(options: &LoadOptions, plan: &Arc<Plan>) -> Result<Report> 
     control.close()?;
     let consumers = (0..usize::from(options.consumers))
         .map(|index| {
-            let acks = Acks {
+            let acks = AckSettings {
                 prefetch: options.prefetch,
                 multiple: options.multi_ack,
             };
@@ -96,15 +96,15 @@ fn declare_and_drive(options: &LoadOptions, plan: &Arc<Plan>) -> Result<Report> 
     let producers = (0..options.producers)
         .map(|stream| {
             let connection = connect()?;
-            let shape = Shape {
+            let shape = MessageShape {
                 size: options.size,
                 persistent: !options.transient,
                 frame_max: connection.frame_max,
             };
             Producer::open(
                 connection,
-                Ring::new(plan, shape)?,
-                pace(options, plan, stream),
+                PublishRing::new(plan, shape)?,
+                producer_settings(options, plan, stream),
             )
         })
         .collect::<Result<Vec<_>>>()?;
@@ -112,7 +112,7 @@ fn declare_and_drive(options: &LoadOptions, plan: &Arc<Plan>) -> Result<Report> 
 }
 
 /// One producer's share.
-fn pace(options: &LoadOptions, plan: &Plan, stream: u16) -> Pace {
+fn producer_settings(options: &LoadOptions, plan: &Plan, stream: u16) -> ProducerSettings {
     let producers = u64::from(options.producers);
     let size = u64::from(options.size);
     let messages = match (options.messages, options.consumers) {
@@ -126,7 +126,7 @@ fn pace(options: &LoadOptions, plan: &Plan, stream: u16) -> Pace {
             .backlog
             .unwrap_or_else(|| BACKLOG.min(BACKLOG_BYTES / size).max(100)),
     };
-    Pace {
+    ProducerSettings {
         stamp: Stamp {
             run: plan.run,
             stream,
@@ -139,7 +139,7 @@ fn pace(options: &LoadOptions, plan: &Plan, stream: u16) -> Pace {
             .map(|rate| f64::from(rate) / f64::from(options.producers)),
         limit: messages / producers + u64::from(u64::from(stream) < messages % producers),
         backlog,
-        copies: plan.copies(),
+        deliveries_per_message: plan.deliveries_per_message(),
     }
 }
 
@@ -148,7 +148,7 @@ fn drive(
     plan: &Arc<Plan>,
     producers: Vec<Producer>,
     consumers: Vec<Consumer>,
-) -> Result<Report> {
+) -> Result<LoadReport> {
     // A given number of messages is timed as a whole.
     let warmup = Duration::from_secs(if options.messages.is_some() {
         0
@@ -176,7 +176,7 @@ fn drive(
     if wait(warmup, &all_sent) {
         from = meter.sample();
     }
-    meter.record(true);
+    meter.set_recording(true);
     let drained_early = !wait(
         warmup + measured - meter.elapsed().min(warmup + measured),
         &all_sent,
@@ -187,23 +187,24 @@ fn drive(
         .into_iter()
         .map(join)
         .collect::<Result<Vec<_>>>()?;
-    let expected = produced.iter().map(|produced| produced.sent).sum::<u64>() * plan.copies();
+    let expected =
+        produced.iter().map(|produced| produced.sent).sum::<u64>() * plan.deliveries_per_message();
     let drained = drain_consumers(&meter, expected, !consuming.is_empty());
     if drained_early {
         // All was sent before time was up: what is measured ends with the last delivery.
-        to = Sample {
+        to = MeterSample {
             at: drained.last,
             ..meter.sample()
         };
     }
-    meter.record(false);
+    meter.set_recording(false);
     meter.stop_consuming();
     let consumed = consuming
         .into_iter()
         .map(join)
         .collect::<Result<Vec<_>>>()?;
-    let outcome = judge(options, plan, produced, consumed, drained.complete);
-    Ok(Report {
+    let outcome = build_outcome(options, plan, produced, consumed, drained.complete);
+    Ok(LoadReport {
         options: options.clone(),
         routes: plan.routes.len(),
         from,
@@ -233,31 +234,31 @@ fn wait(time: Duration, all_sent: &impl Fn() -> bool) -> bool {
         if all_sent() {
             return false;
         }
-        thread::sleep(left.min(LOOK));
+        thread::sleep(left.min(POLL_INTERVAL));
     }
     true
 }
 
 /// How the deliveries ended.
-struct Drained {
+struct DrainResult {
     /// All came, or no more come: what is missing now is lost.
     complete: bool,
     /// When the last one was seen.
     last: Instant,
 }
 
-fn drain_consumers(meter: &Meter, expected: u64, any: bool) -> Drained {
+fn drain_consumers(meter: &Meter, expected: u64, has_consumers: bool) -> DrainResult {
     let mut last = Instant::now();
     let mut received = sum(&meter.received);
-    if !any {
-        return Drained {
+    if !has_consumers {
+        return DrainResult {
             complete: false,
             last,
         };
     }
     loop {
-        if sum(&meter.fresh) >= expected {
-            return Drained {
+        if sum(&meter.distinct) >= expected {
+            return DrainResult {
                 complete: true,
                 last,
             };
@@ -265,13 +266,13 @@ fn drain_consumers(meter: &Meter, expected: u64, any: bool) -> Drained {
         let now = sum(&meter.received);
         if now != received {
             (received, last) = (now, Instant::now());
-        } else if last.elapsed() >= IDLE {
-            return Drained {
+        } else if last.elapsed() >= IDLE_TIMEOUT {
+            return DrainResult {
                 complete: true,
                 last,
             };
-        } else if meter.is_over() {
-            return Drained {
+        } else if meter.is_past_deadline() {
+            return DrainResult {
                 complete: false,
                 last,
             };
@@ -280,20 +281,20 @@ fn drain_consumers(meter: &Meter, expected: u64, any: bool) -> Drained {
     }
 }
 
-fn judge(
+fn build_outcome(
     options: &LoadOptions,
     plan: &Arc<Plan>,
-    produced: Vec<Produced>,
-    consumed: Vec<Consumed>,
+    produced: Vec<ProducerResult>,
+    consumed: Vec<ConsumerResult>,
     drained: bool,
-) -> Outcome {
+) -> RunTotals {
     let mut errors = Vec::new();
     let (mut latency, mut confirm_latency) = (Histogram::default(), Histogram::default());
-    let mut received = Received::new(Arc::clone(plan), options.size);
+    let mut received = DeliveryChecker::new(Arc::clone(plan), options.size);
     let mut consumers_failed = false;
     for (index, consumer) in consumed.iter().enumerate() {
         received.merge(&consumer.received);
-        latency.absorb(&consumer.latency);
+        latency.merge(&consumer.latency);
         if let Some(error) = &consumer.error {
             consumers_failed = true;
             errors.push(format!("consumer {index}: {error:#}"));
@@ -305,20 +306,20 @@ fn judge(
         if let Some(confirms) = &producer.confirms {
             confirmed += confirms.acked();
             refused += confirms.nacked();
-            confirm_latency.absorb(confirms.latency());
+            confirm_latency.merge(confirms.latency());
         }
         if let Some(error) = &producer.error {
             errors.push(format!("producer {index}: {error:#}"));
         }
     }
-    let streams: Vec<Sent<'_>> = produced
+    let streams: Vec<SentStream<'_>> = produced
         .iter()
-        .map(|producer| Sent {
+        .map(|producer| SentStream {
             count: producer.sent,
             confirms: producer.confirms.as_ref(),
         })
         .collect();
-    let verdict = (options.consumers > 0).then(|| received.judge(&streams));
+    let verdict = (options.consumers > 0).then(|| received.verify(&streams));
     if options.consumers > 0 && !drained && !consumers_failed {
         errors.push(format!(
             "deliveries were still coming in after {} s; raise --drain",
@@ -326,7 +327,7 @@ fn judge(
         ));
     }
     // A consumer that failed may have left messages in its queues: they are missing, but nobody knows whether they are lost.
-    Outcome {
+    RunTotals {
         sent,
         confirmed,
         refused,

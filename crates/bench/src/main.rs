@@ -1,7 +1,7 @@
 //! `warren-bench`: Warren's benchmark. It loads a broker that speaks AMQP 0-9-1, measures it, and checks what comes back.
 //!
 //! Flow of a load: [`plan`] says which queues there are and where each message must arrive,
-//! [`topology`] declares that, [`load`] opens a connection and a thread per [`producer`] and
+//! [`topology_routes`] declares that, [`load`] opens a connection and a thread per [`producer`] and
 //! [`consumer`], samples their [`meter`] over the measured time, lets them drain, and hands what
 //! was received to the [`checker`]. [`declare`] measures declarations, [`rules`] and [`calls`]
 //! count without checking each message, [`compare`] runs the named [`workloads`] (each a command

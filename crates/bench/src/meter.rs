@@ -9,48 +9,48 @@ use std::time::{Duration, Instant};
 pub struct Meter {
     start: Instant,
     /// When everybody gives up.
-    pub give_up: Instant,
-    stop: AtomicBool,
-    done: AtomicBool,
+    pub deadline: Instant,
+    stop_producers: AtomicBool,
+    stop_consumers: AtomicBool,
     recording: AtomicBool,
     /// Messages written, by producer.
     pub published: Vec<AtomicU64>,
     /// Messages answered for, by producer.
-    pub answered: Vec<AtomicU64>,
+    pub settled: Vec<AtomicU64>,
     /// Deliveries, by consumer.
     pub received: Vec<AtomicU64>,
     /// Deliveries that are certainly no repetition, by consumer.
-    pub fresh: Vec<AtomicU64>,
+    pub distinct: Vec<AtomicU64>,
 }
 
 /// The sums at one moment.
 #[derive(Clone, Copy, Debug)]
-pub struct Sample {
+pub struct MeterSample {
     /// When.
     pub at: Instant,
     /// Messages written.
     pub published: u64,
     /// Messages answered for.
-    pub answered: u64,
+    pub settled: u64,
     /// Deliveries.
     pub received: u64,
 }
 
 impl Meter {
     /// Starts the clock; `longest` is when everybody gives up.
-    pub fn start(producers: usize, consumers: usize, longest: Duration) -> Self {
+    pub fn start(producers: usize, consumers: usize, time_limit: Duration) -> Self {
         let zeros = |count| (0..count).map(|_| AtomicU64::new(0)).collect();
         let start = Instant::now();
         Self {
             start,
-            give_up: start + longest,
-            stop: AtomicBool::new(false),
-            done: AtomicBool::new(false),
+            deadline: start + time_limit,
+            stop_producers: AtomicBool::new(false),
+            stop_consumers: AtomicBool::new(false),
             recording: AtomicBool::new(false),
             published: zeros(producers),
-            answered: zeros(producers),
+            settled: zeros(producers),
             received: zeros(consumers),
-            fresh: zeros(consumers),
+            distinct: zeros(consumers),
         }
     }
 
@@ -65,32 +65,32 @@ impl Meter {
     }
 
     /// Whether everybody gives up.
-    pub fn is_over(&self) -> bool {
-        Instant::now() >= self.give_up
+    pub fn is_past_deadline(&self) -> bool {
+        Instant::now() >= self.deadline
     }
 
     /// Producers end.
     pub fn stop_publishing(&self) {
-        self.stop.store(true, Ordering::Relaxed);
+        self.stop_producers.store(true, Ordering::Relaxed);
     }
 
     /// Whether producers end.
     pub fn publishing_stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
+        self.stop_producers.load(Ordering::Relaxed)
     }
 
     /// Consumers end.
     pub fn stop_consuming(&self) {
-        self.done.store(true, Ordering::Relaxed);
+        self.stop_consumers.store(true, Ordering::Relaxed);
     }
 
     /// Whether consumers end.
     pub fn consuming_stopped(&self) -> bool {
-        self.done.load(Ordering::Relaxed)
+        self.stop_consumers.load(Ordering::Relaxed)
     }
 
     /// Latencies count from now on, or no longer.
-    pub fn record(&self, on: bool) {
+    pub fn set_recording(&self, on: bool) {
         self.recording.store(on, Ordering::Relaxed);
     }
 
@@ -100,11 +100,11 @@ impl Meter {
     }
 
     /// The sums now.
-    pub fn sample(&self) -> Sample {
-        Sample {
+    pub fn sample(&self) -> MeterSample {
+        MeterSample {
             at: Instant::now(),
             published: sum(&self.published),
-            answered: sum(&self.answered),
+            settled: sum(&self.settled),
             received: sum(&self.received),
         }
     }

@@ -1,7 +1,7 @@
 //! The topology that a load declares, and where each of its messages must arrive.
 //!
 //! A stream's message number n is published with route n modulo the number of routes, so the checker knows from a message's number which
-//! queue it belongs to, and at which place in that queue: [`Plan::place`]. Places are dense, so that a bitmap of them is small.
+//! queue it belongs to, and at which place in that queue: [`Plan::position`]. Places are dense, so that a bitmap of them is small.
 
 use crate::cli::{ExchangeType, LoadOptions};
 
@@ -27,9 +27,9 @@ pub struct Binding {
 
 /// Which queues a message belongs in.
 #[derive(Clone, Debug)]
-enum Spread {
+enum Distribution {
     /// Route i leads to queue i modulo the number of queues: one queue a message.
-    InTurn(Turns),
+    RoundRobin(RoundRobinTable),
     /// All queues get all messages.
     All,
     /// One queue a message, of the broker's choice.
@@ -39,12 +39,12 @@ enum Spread {
 /// Per route, its queue and which of that queue's routes it is; per queue, how many routes it has. Looked up, as divisions are
 /// what would cost most in noting a delivery.
 #[derive(Clone, Debug)]
-struct Turns {
+struct RoundRobinTable {
     by_route: Vec<(u32, u32)>,
     per_round: Vec<u64>,
 }
 
-impl Turns {
+impl RoundRobinTable {
     fn new(routes: u32, queues: u32) -> Self {
         let mut per_round = vec![0; queues as usize];
         let by_route: Vec<(u32, u32)> = (0..routes)
@@ -61,7 +61,7 @@ impl Turns {
 
     /// How often the cycle has gone round before a message, with the message's queue and row in the cycle.
     #[inline]
-    fn of(&self, seq: u64) -> (u64, u32, u32) {
+    fn locate(&self, seq: u64) -> (u64, u32, u32) {
         let routes = self.by_route.len() as u64;
         let (queue, row) = self.by_route[(seq % routes) as usize];
         (seq / routes, queue, row)
@@ -85,7 +85,7 @@ pub struct Plan {
     pub streams: u16,
     /// The run's number, in every message.
     pub run: u16,
-    spread: Spread,
+    distribution: Distribution,
 }
 
 impl Plan {
@@ -110,7 +110,10 @@ impl Plan {
                 routes,
                 streams: options.producers,
                 run,
-                spread: Spread::InTurn(Turns::new(options.queues, options.queues)),
+                distribution: Distribution::RoundRobin(RoundRobinTable::new(
+                    options.queues,
+                    options.queues,
+                )),
             };
         };
         let count = options.bindings.unwrap_or(0).max(options.queues);
@@ -127,47 +130,50 @@ impl Plan {
             queues,
             streams: options.producers,
             run,
-            spread: match kind {
+            distribution: match kind {
                 ExchangeType::Direct | ExchangeType::Topic | ExchangeType::Headers => {
-                    Spread::InTurn(Turns::new(count, options.queues))
+                    Distribution::RoundRobin(RoundRobinTable::new(count, options.queues))
                 }
-                ExchangeType::Fanout => Spread::All,
-                ExchangeType::ConsistentHash => Spread::Any,
+                ExchangeType::Fanout => Distribution::All,
+                ExchangeType::ConsistentHash => Distribution::Any,
             },
         }
     }
 
     /// Where among a stream's messages in a queue the stream's message `seq` stands; `None` if it does not belong there.
     #[inline]
-    pub fn place(&self, queue: u32, seq: u64) -> Option<u64> {
-        match &self.spread {
-            Spread::All | Spread::Any => Some(seq),
-            Spread::InTurn(turns) => {
-                let (round, at, row) = turns.of(seq);
-                (at == queue).then(|| round * turns.per_round[queue as usize] + u64::from(row))
+    pub fn position(&self, queue: u32, seq: u64) -> Option<u64> {
+        match &self.distribution {
+            Distribution::All | Distribution::Any => Some(seq),
+            Distribution::RoundRobin(table) => {
+                let (round, target_queue, row) = table.locate(seq);
+                (target_queue == queue)
+                    .then(|| round * table.per_round[queue as usize] + u64::from(row))
             }
         }
     }
 
     /// How many deliveries one message makes.
-    pub fn copies(&self) -> u64 {
-        match self.spread {
-            Spread::InTurn(_) | Spread::Any => 1,
-            Spread::All => self.queues.len() as u64,
+    pub fn deliveries_per_message(&self) -> u64 {
+        match self.distribution {
+            Distribution::RoundRobin(_) | Distribution::Any => 1,
+            Distribution::All => self.queues.len() as u64,
         }
     }
 
     /// Whether the broker chooses the queue.
-    pub const fn is_free(&self) -> bool {
-        matches!(self.spread, Spread::Any)
+    pub const fn broker_chooses_queue(&self) -> bool {
+        matches!(self.distribution, Distribution::Any)
     }
 
     /// The queues that a message must be in, if the broker has no choice: one, or all of them.
-    pub fn expected(&self, seq: u64) -> std::ops::Range<u32> {
-        match &self.spread {
-            Spread::All | Spread::Any => 0..u32::try_from(self.queues.len()).unwrap_or(u32::MAX),
-            Spread::InTurn(turns) => {
-                let (_, queue, _) = turns.of(seq);
+    pub fn expected_queues(&self, seq: u64) -> std::ops::Range<u32> {
+        match &self.distribution {
+            Distribution::All | Distribution::Any => {
+                0..u32::try_from(self.queues.len()).unwrap_or(u32::MAX)
+            }
+            Distribution::RoundRobin(table) => {
+                let (_, queue, _) = table.locate(seq);
                 queue..queue + 1
             }
         }
@@ -229,7 +235,7 @@ pub mod tests {
 
     /// Each message has one place in its queue, and the places of a queue are 0, 1, 2 and so on.
     #[test]
-    fn places_are_dense() {
+    fn queue_positions_are_dense() {
         for arguments in [
             "--queues 3",
             "--queues 3 --exchange-type topic --bindings 8",
@@ -239,16 +245,16 @@ pub mod tests {
             let plan = plan(arguments);
             let mut next = vec![0; plan.queues.len()];
             for seq in 0..100 {
-                let expected = plan.expected(seq);
+                let expected = plan.expected_queues(seq);
                 for queue in 0..u32::try_from(plan.queues.len()).unwrap() {
-                    let place = plan.place(queue, seq);
+                    let position = plan.position(queue, seq);
                     assert_eq!(
-                        place.is_some(),
+                        position.is_some(),
                         expected.contains(&queue),
                         "{arguments} {seq}"
                     );
-                    if let Some(place) = place {
-                        assert_eq!(place, next[queue as usize], "{arguments} {seq}");
+                    if let Some(position) = position {
+                        assert_eq!(position, next[queue as usize], "{arguments} {seq}");
                         next[queue as usize] += 1;
                     }
                 }
@@ -257,21 +263,21 @@ pub mod tests {
     }
 
     #[test]
-    fn a_route_leads_to_the_queue_of_its_binding() {
+    fn route_targets_queue_of_its_binding() {
         let plan = plan("--queues 3 --exchange-type topic --bindings 8");
         assert_eq!(plan.bindings.len(), plan.routes.len());
         for (index, binding) in plan.bindings.iter().enumerate() {
             assert_eq!(
-                plan.expected(index as u64),
+                plan.expected_queues(index as u64),
                 binding.queue..binding.queue + 1
             );
         }
     }
 
     #[test]
-    fn fanout_copies() {
+    fn fanout_delivers_to_every_queue() {
         let plan = plan("--queues 5 --exchange-type fanout");
-        assert_eq!(plan.copies(), 5);
-        assert_eq!(plan.expected(9), 0..5);
+        assert_eq!(plan.deliveries_per_message(), 5);
+        assert_eq!(plan.expected_queues(9), 0..5);
     }
 }

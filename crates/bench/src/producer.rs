@@ -16,18 +16,18 @@ use warren_protocol::{FrameKind, Method, parse_frame};
 
 use crate::body::Stamp;
 use crate::confirms::Confirms;
-use crate::connection::refuse_close;
+use crate::connection::ensure_not_closed;
 use crate::meter::{Meter, sum};
-use crate::ring::Ring;
+use crate::ring::PublishRing;
 
 /// How long a producer rests while too much is under way.
-const REST: Duration = Duration::from_micros(200);
+const BACKLOG_SLEEP: Duration = Duration::from_micros(200);
 /// The shortest pause of a producer that keeps to a rate.
-const PACE: Duration = Duration::from_millis(1);
+const MIN_RATE_SLEEP: Duration = Duration::from_millis(1);
 
 /// How one producer goes about it.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub struct ProducerSettings {
     /// Its run and stream.
     pub stamp: Stamp,
     /// Most messages unconfirmed; 0: no confirms.
@@ -39,22 +39,22 @@ pub struct Pace {
     /// Deliveries that may be under way, over all producers.
     pub backlog: u64,
     /// Deliveries per message.
-    pub copies: u64,
+    pub deliveries_per_message: u64,
 }
 
 /// The producer.
 #[derive(Debug)]
 pub struct Producer {
     connection: Connection,
-    ring: Ring,
-    pace: Pace,
+    ring: PublishRing,
+    settings: ProducerSettings,
     confirms: Confirms,
     sent: u64,
 }
 
 /// A producer's results.
 #[derive(Debug)]
-pub struct Produced {
+pub struct ProducerResult {
     /// Messages written.
     pub sent: u64,
     /// The answers; none if it did not ask for any.
@@ -68,33 +68,37 @@ impl Producer {
     ///
     /// # Errors
     /// If the broker refuses confirms.
-    pub fn open(mut connection: Connection, ring: Ring, pace: Pace) -> Result<Self> {
-        if pace.window > 0 {
+    pub fn open(
+        mut connection: Connection,
+        ring: PublishRing,
+        settings: ProducerSettings,
+    ) -> Result<Self> {
+        if settings.window > 0 {
             connection.call(request::confirm())?;
         }
         Ok(Self {
             connection,
             ring,
-            pace,
+            settings,
             confirms: Confirms::default(),
             sent: 0,
         })
     }
 
     /// Publishes until it is told to stop.
-    pub fn run(mut self, meter: &Meter) -> Produced {
+    pub fn run(mut self, meter: &Meter) -> ProducerResult {
         let outcome = self
             .publish(meter)
             .and_then(|()| self.await_confirms(meter));
         let error = outcome
             .err()
             .map(|error| self.connection.close_reason().map_or(error, Into::into));
-        let confirms = (self.pace.window > 0).then_some(self.confirms);
+        let confirms = (self.settings.window > 0).then_some(self.confirms);
         if error.is_none() {
             // Everything written is processed before close-ok; a broker that does not answer shows in what is missing.
             let _ = self.connection.close();
         }
-        Produced {
+        ProducerResult {
             sent: self.sent,
             confirms,
             error,
@@ -102,49 +106,49 @@ impl Producer {
     }
 
     fn publish(&mut self, meter: &Meter) -> Result<()> {
-        while self.sent < self.pace.limit && !meter.publishing_stopped() {
-            let room = self.room(meter)?;
-            if room > 0 {
-                let room = usize::try_from(room).unwrap_or(usize::MAX);
-                self.write(room.min(self.ring.block(self.sent)), meter)?;
+        while self.sent < self.settings.limit && !meter.publishing_stopped() {
+            let allowance = self.allowance(meter)?;
+            if allowance > 0 {
+                let allowance = usize::try_from(allowance).unwrap_or(usize::MAX);
+                self.write(allowance.min(self.ring.block_size(self.sent)), meter)?;
             }
         }
         Ok(())
     }
 
     /// How many messages may be written now; if it is none, some time has been spent waiting.
-    fn room(&mut self, meter: &Meter) -> Result<u64> {
-        let mut room = self.pace.limit - self.sent;
-        if self.pace.window > 0 {
-            let free = self.pace.window - (self.sent - self.confirms.answered());
-            if free < (self.pace.window / 8).max(1) {
+    fn allowance(&mut self, meter: &Meter) -> Result<u64> {
+        let mut allowance = self.settings.limit - self.sent;
+        if self.settings.window > 0 {
+            let free = self.settings.window - (self.sent - self.confirms.settled());
+            if free < (self.settings.window / 8).max(1) {
                 self.read_confirms(meter)?;
                 return Ok(0);
             }
-            room = room.min(free);
+            allowance = allowance.min(free);
         }
-        if let Some(rate) = self.pace.rate {
+        if let Some(rate) = self.settings.rate {
             let due = due(meter.elapsed(), rate).saturating_sub(self.sent);
             if due == 0 {
                 self.wait_until_due(rate, meter)?;
             }
-            room = room.min(due);
+            allowance = allowance.min(due);
         }
-        if self.pace.backlog > 0 && room > 0 {
-            let under_way =
-                (sum(&meter.published) * self.pace.copies).saturating_sub(sum(&meter.received));
-            if under_way >= self.pace.backlog {
-                std::thread::sleep(REST);
+        if self.settings.backlog > 0 && allowance > 0 {
+            let pending = (sum(&meter.published) * self.settings.deliveries_per_message)
+                .saturating_sub(sum(&meter.received));
+            if pending >= self.settings.backlog {
+                std::thread::sleep(BACKLOG_SLEEP);
                 return Ok(0);
             }
         }
-        Ok(room)
+        Ok(allowance)
     }
 
     /// With a rate, confirms are read in the pauses, so that their times are true.
     fn wait_until_due(&mut self, rate: f64, meter: &Meter) -> Result<()> {
-        let pause = Duration::from_secs_f64(1.0 / rate).clamp(PACE, TICK);
-        if self.confirms.answered() < self.sent && self.pace.window > 0 {
+        let pause = Duration::from_secs_f64(1.0 / rate).clamp(MIN_RATE_SLEEP, TICK);
+        if self.confirms.settled() < self.sent && self.settings.window > 0 {
             self.connection.socket.set_read_timeout(Some(pause))?;
             let outcome = self.read_confirms(meter);
             self.connection.socket.set_read_timeout(Some(TICK))?;
@@ -159,7 +163,7 @@ impl Producer {
         let stamp = Stamp {
             seq: self.sent,
             sent_us: meter.now_us(),
-            ..self.pace.stamp
+            ..self.settings.stamp
         };
         let mut done = 0;
         loop {
@@ -175,10 +179,10 @@ impl Producer {
                 }
                 Err(error) if is_timeout(&error) => {
                     ensure!(
-                        !meter.is_over(),
+                        !meter.is_past_deadline(),
                         "the broker does not read: no write went through until the end"
                     );
-                    if self.pace.window > 0 {
+                    if self.settings.window > 0 {
                         self.read_confirms(meter)?;
                     }
                 }
@@ -186,18 +190,18 @@ impl Producer {
             }
         }
         self.sent += count as u64;
-        if self.pace.window > 0 {
-            self.confirms.wrote(self.sent, stamp.sent_us);
+        if self.settings.window > 0 {
+            self.confirms.record_write(self.sent, stamp.sent_us);
         }
         meter.published[usize::from(stamp.stream)].store(self.sent, Ordering::Relaxed);
         Ok(())
     }
 
     fn await_confirms(&mut self, meter: &Meter) -> Result<()> {
-        while self.pace.window > 0 && self.confirms.answered() < self.sent {
-            let missing = self.sent - self.confirms.answered();
+        while self.settings.window > 0 && self.confirms.settled() < self.sent {
+            let missing = self.sent - self.confirms.settled();
             ensure!(
-                !meter.is_over(),
+                !meter.is_past_deadline(),
                 "{missing} messages were not confirmed until the end"
             );
             self.read_confirms(meter)?;
@@ -213,25 +217,30 @@ impl Producer {
             .fill(&mut connection.socket)
             .context("waiting for confirms")?;
         // Part of a block may be on its way, and answered for, before it is counted.
-        let written = self.sent + self.ring.block(self.sent) as u64;
+        let written = self.sent + self.ring.block_size(self.sent) as u64;
         while let Some(frame) = parse_frame(connection.input.unread(), connection.frame_max)? {
             if frame.kind == FrameKind::Method {
                 let method = Method::decode(frame.payload)?;
-                refuse_close(&method)?;
+                ensure_not_closed(&method)?;
                 if let Method::BasicAck(ack) = &method {
                     self.confirms
-                        .answer(ack.delivery_tag, ack.multiple, true, written)?;
+                        .record_confirm(ack.delivery_tag, ack.multiple, true, written)?;
                 } else if let Method::BasicNack(nack) = &method {
-                    self.confirms
-                        .answer(nack.delivery_tag, nack.multiple, false, written)?;
+                    self.confirms.record_confirm(
+                        nack.delivery_tag,
+                        nack.multiple,
+                        false,
+                        written,
+                    )?;
                 }
             }
             let length = frame.wire_len();
             connection.input.consume(length);
         }
-        self.confirms.measure(meter.now_us(), meter.is_recording());
-        meter.answered[usize::from(self.pace.stamp.stream)]
-            .store(self.confirms.answered(), Ordering::Relaxed);
+        self.confirms
+            .record_latencies(meter.now_us(), meter.is_recording());
+        meter.settled[usize::from(self.settings.stamp.stream)]
+            .store(self.confirms.settled(), Ordering::Relaxed);
         Ok(())
     }
 }

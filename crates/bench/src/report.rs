@@ -4,35 +4,35 @@ use std::io::{self, Write as _};
 
 use serde_json::{Value, json};
 
-use crate::checker::Verdict;
+use crate::checker::DeliveryVerdict;
 use crate::cli::LoadOptions;
 use crate::histogram::Histogram;
-use crate::meter::Sample;
+use crate::meter::MeterSample;
 use crate::{EXIT_FAILED, EXIT_LOST};
 
 /// Prints a line. A reader who has gone, such as `head`, is no failure of the benchmark.
-pub fn say(line: &str) {
+pub fn print_line(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
 /// The whole result.
 #[derive(Debug)]
-pub struct Report {
+pub struct LoadReport {
     /// The load's options.
     pub options: LoadOptions,
     /// Routes that messages took in turn.
     pub routes: usize,
     /// Where the measured time begins.
-    pub from: Sample,
+    pub from: MeterSample,
     /// Where it ends.
-    pub to: Sample,
+    pub to: MeterSample,
     /// The counts over the whole run.
-    pub outcome: Outcome,
+    pub outcome: RunTotals,
 }
 
 /// The counts of a run.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct RunTotals {
     /// Messages written.
     pub sent: u64,
     /// Messages confirmed.
@@ -40,7 +40,7 @@ pub struct Outcome {
     /// Messages refused by a nack.
     pub refused: u64,
     /// The checker's verdict; none if nothing was consumed.
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<DeliveryVerdict>,
     /// Whether what is missing is lost.
     pub conclusive: bool,
     /// From write to delivery.
@@ -51,14 +51,14 @@ pub struct Outcome {
     pub errors: Vec<String>,
 }
 
-impl Report {
+impl LoadReport {
     /// Prints both lines, and errors to standard error.
     pub fn print(&self) {
         for error in &self.outcome.errors {
             eprintln!("warren-bench: {error}");
         }
-        say(&self.line());
-        say(&self.json().to_string());
+        print_line(&self.summary());
+        print_line(&self.json().to_string());
     }
 
     /// The process's exit code.
@@ -87,7 +87,7 @@ impl Report {
 
     /// Messages answered for in a second of the measured time.
     pub fn confirmed_per_second(&self) -> f64 {
-        self.rate(self.to.answered - self.from.answered)
+        self.rate(self.to.settled - self.from.settled)
     }
 
     /// Deliveries in a second of the measured time.
@@ -100,13 +100,13 @@ impl Report {
     }
 
     /// The line for people.
-    pub fn line(&self) -> String {
+    pub fn summary(&self) -> String {
         let mut line = format!("published {:.0}/s", self.published_per_second());
         if self.options.confirm > 0 {
             line += &format!(
                 ", confirmed {:.0}/s{}",
                 self.confirmed_per_second(),
-                times(&self.outcome.confirm_latency)
+                format_latency(&self.outcome.confirm_latency)
             );
         }
         let Some(verdict) = self.outcome.verdict else {
@@ -115,7 +115,7 @@ impl Report {
         line += &format!(
             ", received {:.0}/s{}; {} sent, {} received",
             self.received_per_second(),
-            times(&self.outcome.latency),
+            format_latency(&self.outcome.latency),
             self.outcome.sent,
             verdict.received
         );
@@ -125,7 +125,7 @@ impl Report {
         } else {
             "not received"
         };
-        for (count, what) in [
+        for (count, label) in [
             (verdict.missing_confirmed, format!("confirmed and {lost}")),
             (
                 verdict.missing - verdict.missing_confirmed,
@@ -139,10 +139,10 @@ impl Report {
             (counts.foreign, "foreign or damaged".to_owned()),
         ] {
             if count > 0 {
-                line += &format!(", {count} {what}");
+                line += &format!(", {count} {label}");
             }
         }
-        if verdict.missing == 0 && counts == crate::checker::Counts::default() {
+        if verdict.missing == 0 && counts == crate::checker::AnomalyCounts::default() {
             line += ", none lost, duplicated or reordered";
         }
         line
@@ -197,15 +197,15 @@ fn rounded(value: f64) -> f64 {
 }
 
 /// Median, 99th percentile and maximum.
-fn percentiles(times: &Histogram) -> Value {
-    match (times.percentile_us(0.5), times.percentile_us(0.99)) {
-        (Some(p50), Some(p99)) => json!({ "p50": p50, "p99": p99, "max": times.max_us() }),
+fn percentiles(latency: &Histogram) -> Value {
+    match (latency.percentile_us(0.5), latency.percentile_us(0.99)) {
+        (Some(p50), Some(p99)) => json!({ "p50": p50, "p99": p99, "max": latency.max_us() }),
         _ => Value::Null,
     }
 }
 
-fn times(times: &Histogram) -> String {
-    match (times.percentile_us(0.5), times.percentile_us(0.99)) {
+fn format_latency(latency: &Histogram) -> String {
+    match (latency.percentile_us(0.5), latency.percentile_us(0.99)) {
         (Some(p50), Some(p99)) => format!(
             " ({:.1} ms median, {:.1} ms p99)",
             f64::from(p50) / 1000.0,

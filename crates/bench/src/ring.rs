@@ -1,7 +1,7 @@
 //! The frame builder: a ring of ready publishes, of which only the 16 bytes of the stamp change.
 //!
-//! Flow: a producer asks how many messages the next block may hold ([`Ring::block`]), has them stamped in place
-//! ([`Ring::stamp`]), and writes the bytes that it gets. The ring holds the plan's cycle of routes a whole number of times, so message
+//! Flow: a producer asks how many messages the next block may hold ([`PublishRing::block_size`]), has them stamped in place
+//! ([`PublishRing::stamp`]), and writes the bytes that it gets. The ring holds the plan's cycle of routes a whole number of times, so message
 //! number n stands at n modulo the ring's length, for good.
 
 use anyhow::{Result, ensure};
@@ -12,7 +12,7 @@ use warren_protocol::{
 };
 
 use crate::body::{FILLER, STAMP_LEN, Stamp};
-use crate::connection::short;
+use crate::connection::short_str;
 use crate::plan::Plan;
 
 /// Bytes that one write aims at.
@@ -24,7 +24,7 @@ const RING_MAX: usize = 256 * 1024 * 1024;
 
 /// The ready publishes.
 #[derive(Debug)]
-pub struct Ring {
+pub struct PublishRing {
     bytes: Vec<u8>,
     /// Where each message's stamp begins.
     stamps: Vec<usize>,
@@ -35,7 +35,7 @@ pub struct Ring {
 
 /// The shape that all messages of a ring share.
 #[derive(Clone, Copy, Debug)]
-pub struct Shape {
+pub struct MessageShape {
     /// Body size in bytes, at least that of a stamp.
     pub size: u32,
     /// Persistent or transient.
@@ -44,12 +44,12 @@ pub struct Shape {
     pub frame_max: u32,
 }
 
-impl Ring {
+impl PublishRing {
     /// Builds the frames.
     ///
     /// # Errors
     /// If the cycle of routes with that body size takes too much memory.
-    pub fn new(plan: &Plan, shape: Shape) -> Result<Self> {
+    pub fn new(plan: &Plan, shape: MessageShape) -> Result<Self> {
         let mut ring = Self {
             bytes: Vec::new(),
             stamps: Vec::new(),
@@ -90,8 +90,8 @@ impl Ring {
         body: &[u8],
     ) -> Result<()> {
         let publish = BasicPublish {
-            exchange: short(exchange)?,
-            routing_key: short(key)?,
+            exchange: short_str(exchange)?,
+            routing_key: short_str(key)?,
             mandatory: false,
             immediate: false,
         };
@@ -117,25 +117,25 @@ impl Ring {
 
     /// Messages that the block with message `seq` at its front may hold: about 64 KiB, and not beyond the ring's end.
     #[inline]
-    pub fn block(&self, seq: u64) -> usize {
-        self.per_block.min(self.len() - self.at(seq))
+    pub fn block_size(&self, seq: u64) -> usize {
+        self.per_block.min(self.len() - self.index_of(seq))
     }
 
-    /// Stamps `count` messages from `first.seq` on, and returns their frames. `count` is at most what [`Self::block`] says.
+    /// Stamps `count` messages from `first.seq` on, and returns their frames. `count` is at most what [`Self::block_size`] says.
     #[inline]
     pub fn stamp(&mut self, first: Stamp, count: usize) -> &[u8] {
-        let at = self.at(first.seq);
+        let index = self.index_of(first.seq);
         let mut stamp = first;
-        for &start in &self.stamps[at..at + count] {
+        for &start in &self.stamps[index..index + count] {
             self.bytes[start..start + STAMP_LEN].copy_from_slice(&stamp.to_bytes());
             stamp.seq += 1;
         }
-        let start = if at == 0 { 0 } else { self.ends[at - 1] };
-        &self.bytes[start..self.ends[at + count - 1]]
+        let start = if index == 0 { 0 } else { self.ends[index - 1] };
+        &self.bytes[start..self.ends[index + count - 1]]
     }
 
     #[inline]
-    fn at(&self, seq: u64) -> usize {
+    fn index_of(&self, seq: u64) -> usize {
         (seq % self.len() as u64) as usize
     }
 }
@@ -165,7 +165,7 @@ mod tests {
     use warren_protocol::{FrameKind, parse_content_header, parse_frame};
 
     /// One publish taken apart: routing key, header `n`, delivery mode, body.
-    struct Seen {
+    struct DecodedPublish {
         key: String,
         header: Option<i128>,
         mode: Option<u8>,
@@ -173,7 +173,7 @@ mod tests {
     }
 
     /// Takes publishes apart with the protocol's own parser, as a broker would.
-    fn take_apart(mut bytes: &[u8], frame_max: u32) -> Vec<Seen> {
+    fn decode_publishes(mut bytes: &[u8], frame_max: u32) -> Vec<DecodedPublish> {
         let mut all = Vec::new();
         let mut next = |kind| {
             let frame = parse_frame(bytes, frame_max).unwrap()?;
@@ -193,7 +193,7 @@ mod tests {
                 body.extend_from_slice(next(FrameKind::Body).unwrap());
             }
             assert_eq!(body.len() as u64, header.body_size);
-            all.push(Seen {
+            all.push(DecodedPublish {
                 key: publish.routing_key.to_string_lossy().into_owned(),
                 header: properties
                     .headers
@@ -215,20 +215,20 @@ mod tests {
     }
 
     #[test]
-    fn stamped_blocks_are_the_streams_messages_in_turn() {
+    fn stamped_blocks_contain_consecutive_messages() {
         let plan = plan("--queues 3");
-        let shape = Shape {
+        let shape = MessageShape {
             size: 20,
             persistent: true,
             frame_max: 131_072,
         };
-        let mut ring = Ring::new(&plan, shape).unwrap();
+        let mut ring = PublishRing::new(&plan, shape).unwrap();
         let mut seq = 0;
         while seq < 3 * ring.len() as u64 {
-            let count = ring.block(seq);
+            let count = ring.block_size(seq);
             let bytes = ring.stamp(stamp(seq), count).to_vec();
             assert!(bytes.len() <= BLOCK_LEN + BLOCK_LEN / 4);
-            let seen = take_apart(&bytes, shape.frame_max);
+            let seen = decode_publishes(&bytes, shape.frame_max);
             assert_eq!(seen.len(), count);
             for message in seen {
                 assert_eq!(
@@ -247,17 +247,17 @@ mod tests {
     }
 
     #[test]
-    fn part_of_a_block_can_be_sent() {
-        let mut ring = Ring::new(
+    fn partial_block_can_be_stamped() {
+        let mut ring = PublishRing::new(
             &plan(""),
-            Shape {
+            MessageShape {
                 size: 16,
                 persistent: false,
                 frame_max: 4096,
             },
         )
         .unwrap();
-        let seen = take_apart(ring.stamp(stamp(5), 2), 4096);
+        let seen = decode_publishes(ring.stamp(stamp(5), 2), 4096);
         let seqs: Vec<u64> = seen
             .iter()
             .map(|message| Stamp::from_bytes(*message.body.first_chunk().unwrap()).seq)
@@ -267,18 +267,18 @@ mod tests {
     }
 
     #[test]
-    fn large_bodies_are_cut_into_frames() {
-        let mut ring = Ring::new(
+    fn large_body_is_split_into_frames() {
+        let mut ring = PublishRing::new(
             &plan(""),
-            Shape {
+            MessageShape {
                 size: 200_000,
                 persistent: false,
                 frame_max: 4096,
             },
         )
         .unwrap();
-        assert_eq!(ring.block(0), 1);
-        let seen = take_apart(ring.stamp(stamp(1), 1), 4096);
+        assert_eq!(ring.block_size(0), 1);
+        let seen = decode_publishes(ring.stamp(stamp(1), 1), 4096);
         assert_eq!(seen[0].body.len(), 200_000);
         assert_eq!(
             Stamp::from_bytes(*seen[0].body.first_chunk().unwrap()),
@@ -288,18 +288,18 @@ mod tests {
     }
 
     #[test]
-    fn headers_go_with_their_route() {
+    fn header_follows_route() {
         let plan = plan("--queues 2 --exchange-type headers --bindings 3");
-        let mut ring = Ring::new(
+        let mut ring = PublishRing::new(
             &plan,
-            Shape {
+            MessageShape {
                 size: 16,
                 persistent: false,
                 frame_max: 4096,
             },
         )
         .unwrap();
-        let seen = take_apart(ring.stamp(stamp(0), 4), 4096);
+        let seen = decode_publishes(ring.stamp(stamp(0), 4), 4096);
         let headers: Vec<_> = seen.iter().map(|message| message.header.unwrap()).collect();
         assert_eq!(headers, [0, 1, 2, 0]);
     }

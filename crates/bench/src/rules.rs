@@ -15,7 +15,7 @@ use warren_protocol::{
 };
 
 use crate::cli::RulesOptions;
-use crate::connection::{self, short};
+use crate::connection::{self, short_str};
 use crate::topology;
 
 const WINDOW: u64 = 1000;
@@ -27,7 +27,7 @@ const REJECTING: &str = "rejecting";
 
 /// The rule that each message meets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Rule {
+pub enum QueueFeature {
     /// It is consumed from a quorum queue without rules
     None,
     /// The same beside a time to live, a length limit and a dead-letter exchange that never act
@@ -42,8 +42,8 @@ pub enum Rule {
     Priorities,
 }
 
-impl Rule {
-    fn arguments(self, dead: &str) -> OwnedTable {
+impl QueueFeature {
+    fn arguments(self, dead_letter_queue: &str) -> OwnedTable {
         let mut table = OwnedTable::new();
         let kind = if self == Self::Priorities {
             "classic"
@@ -61,9 +61,9 @@ impl Rule {
         for (key, number) in numbers {
             table.put(key, OwnedValue::I32(*number));
         }
-        if self.kills() || self == Self::Idle {
+        if self.dead_letters() || self == Self::Idle {
             table.put("x-dead-letter-exchange", "");
-            table.put("x-dead-letter-routing-key", dead);
+            table.put("x-dead-letter-routing-key", dead_letter_queue);
         }
         if matches!(self, Self::Reject | Self::Ttl) {
             table.put("x-dead-letter-strategy", "at-least-once");
@@ -72,7 +72,7 @@ impl Rule {
         table
     }
 
-    fn kills(self) -> bool {
+    fn dead_letters(self) -> bool {
         matches!(self, Self::Reject | Self::Ttl | Self::Length)
     }
 }
@@ -86,23 +86,27 @@ pub fn run(options: &RulesOptions) -> Result<f64> {
     rate.and_then(|rate| deleted.map(|()| rate))
 }
 
-fn measure(options: &RulesOptions, [queue, dead]: &[String; 2]) -> Result<f64> {
+fn measure(options: &RulesOptions, [queue, dead_letter_queue]: &[String; 2]) -> Result<f64> {
     let rule = options.rule;
     let mut connection = connection::open(&options.urls.url[0], "warren-bench rules")?;
-    for (name, rule) in [(dead, Rule::None), (queue, rule)] {
+    for (name, rule) in [(dead_letter_queue, QueueFeature::None), (queue, rule)] {
         connection.call(QueueDeclare {
-            arguments: Table::parse(&rule.arguments(dead).to_bytes())?,
+            arguments: Table::parse(&rule.arguments(dead_letter_queue).to_bytes())?,
             ..request::declare_queue(name, true)
         })?;
     }
     connection.call(request::confirm())?;
     connection.call(request::prefetch(2 * WINDOW as u16))?;
     connection.call(request::consume(
-        if rule.kills() { dead } else { queue },
+        if rule.dead_letters() {
+            dead_letter_queue
+        } else {
+            queue
+        },
         "",
         false,
     ))?;
-    if rule == Rule::Reject {
+    if rule == QueueFeature::Reject {
         connection.call(request::consume(queue, REJECTING, false))?;
     }
     let batch = batch(rule, queue, connection.frame_max)?;
@@ -113,9 +117,9 @@ fn measure(options: &RulesOptions, [queue, dead]: &[String; 2]) -> Result<f64> {
     )
 }
 
-fn batch(rule: Rule, queue: &str, frame_max: u32) -> Result<Vec<u8>> {
+fn batch(rule: QueueFeature, queue: &str, frame_max: u32) -> Result<Vec<u8>> {
     let publish = BasicPublish {
-        routing_key: short(queue)?,
+        routing_key: short_str(queue)?,
         ..BasicPublish::default()
     };
     let mut frames = Vec::new();
@@ -123,7 +127,7 @@ fn batch(rule: Rule, queue: &str, frame_max: u32) -> Result<Vec<u8>> {
         let mut properties = Vec::new();
         Properties {
             delivery_mode: Some(2),
-            priority: (rule == Rule::Priorities).then_some(priority),
+            priority: (rule == QueueFeature::Priorities).then_some(priority),
             ..Properties::default()
         }
         .encode(&mut properties);
@@ -140,11 +144,11 @@ fn batch(rule: Rule, queue: &str, frame_max: u32) -> Result<Vec<u8>> {
     Ok(frames)
 }
 
-fn pump(connection: &mut Connection, batch: &[u8], lasts: Duration) -> Result<f64> {
-    let (mut sent, mut confirmed, mut ended) = (0, 0, 0u64);
-    let (began, mut out) = (Instant::now(), Vec::new());
-    while began.elapsed() < lasts {
-        while sent + BATCH <= ended.min(confirmed) + WINDOW {
+fn pump(connection: &mut Connection, batch: &[u8], duration: Duration) -> Result<f64> {
+    let (mut sent, mut confirmed, mut completed) = (0, 0, 0u64);
+    let (started, mut out) = (Instant::now(), Vec::new());
+    while started.elapsed() < duration {
+        while sent + BATCH <= completed.min(confirmed) + WINDOW {
             out.extend_from_slice(batch);
             sent += BATCH;
         }
@@ -153,31 +157,31 @@ fn pump(connection: &mut Connection, batch: &[u8], lasts: Duration) -> Result<f6
             out.clear();
         }
         match connection.event("delivery or confirm")? {
-            Event::Outcome {
+            Event::Confirm {
                 tag,
                 refused: false,
                 ..
             } => confirmed = confirmed.max(tag),
-            Event::Delivered(got) if got.consumer == REJECTING => {
+            Event::Delivered(delivery) if delivery.consumer == REJECTING => {
                 let reject = BasicReject {
-                    delivery_tag: got.tag,
+                    delivery_tag: delivery.tag,
                     requeue: false,
                 };
                 Method::from(reject).write(CHANNEL, &mut out);
             }
-            Event::Delivered(got) => {
-                ended += 1;
-                if ended.is_multiple_of(BATCH) {
-                    Method::from(request::ack(got.tag, true)).write(CHANNEL, &mut out);
+            Event::Delivered(delivery) => {
+                completed += 1;
+                if completed.is_multiple_of(BATCH) {
+                    Method::from(request::ack(delivery.tag, true)).write(CHANNEL, &mut out);
                 }
             }
-            other @ (Event::Outcome { .. }
+            other @ (Event::Confirm { .. }
             | Event::Returned(_)
-            | Event::Got(_)
+            | Event::GetOk(_)
             | Event::Cancelled(_)
             | Event::Blocked(_)
-            | Event::Answer(_)) => bail!("the broker sent {other:?}"),
+            | Event::Reply(_)) => bail!("the broker sent {other:?}"),
         }
     }
-    Ok(ended as f64 / began.elapsed().as_secs_f64())
+    Ok(completed as f64 / started.elapsed().as_secs_f64())
 }

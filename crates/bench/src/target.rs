@@ -17,7 +17,7 @@ pub struct Target {
     /// Virtual host.
     pub vhost: String,
     /// As it was written, without user and password.
-    pub shown: String,
+    pub label: String,
 }
 
 const DEFAULT_PORT: u16 = 5672;
@@ -46,22 +46,22 @@ impl Target {
         };
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let (host, vhost) = match rest.split_once('/') {
-            Some((host, vhost)) => (host, unescape(vhost)?),
+            Some((host, vhost)) => (host, percent_decode(vhost)?),
             None => (rest, "/".to_owned()),
         };
         ensure!(!host.is_empty(), "{text}: no host; write host:port");
         Ok(Self {
-            address: loopback(host).with_context(|| format!("{host} cannot be used"))?,
-            user: unescape(user)?,
-            password: unescape(password)?,
+            address: resolve_loopback(host).with_context(|| format!("{host} cannot be used"))?,
+            user: percent_decode(user)?,
+            password: percent_decode(password)?,
             vhost,
-            shown: host.to_owned(),
+            label: host.to_owned(),
         })
     }
 }
 
 /// The one address that `host` means, if every address that it means is this machine's own.
-fn loopback(host: &str) -> Result<SocketAddr> {
+fn resolve_loopback(host: &str) -> Result<SocketAddr> {
     let has_port = host.rsplit_once(':').is_some_and(|(name, port)| {
         port.parse::<u16>().is_ok() && (!name.contains(':') || name.ends_with(']'))
     });
@@ -83,7 +83,7 @@ fn loopback(host: &str) -> Result<SocketAddr> {
 }
 
 /// Undoes percent-encoding, which names in URLs need for `/`, `:` and `@`.
-fn unescape(text: &str) -> Result<String> {
+fn percent_decode(text: &str) -> Result<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((&byte, tail)) = rest.split_first() {
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_and_long_forms() {
+    fn host_port_and_amqp_url_parse() {
         let short: Target = "127.0.0.1:5673".parse().unwrap();
         assert_eq!(
             (
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_loopback() {
+    fn non_loopback_address_is_rejected() {
         for other in [
             "10.0.0.1:5672",
             "0.0.0.0:5672",

@@ -3,21 +3,21 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use warren_client::{CHANNEL, Connection, End, Error};
+use warren_client::{CHANNEL, Connection, Error, Termination};
 use warren_protocol::{
     ExchangeDeclare, ExchangeDelete, Method, NOT_FOUND, OwnedTable, OwnedValue, QueueBind,
     QueueDeclare, QueueDelete, ShortStr, Table,
 };
 
 use crate::cli::{ExchangeType, LoadOptions};
-use crate::connection::{self, short};
+use crate::connection::{self, short_str};
 use crate::plan::{Binding, Plan};
 use crate::target::Target;
 
 /// Commands ahead of their answers.
 const WINDOW: u32 = 500;
 /// Longest time for each kind of command; a broker that takes longer cannot be loaded in good time.
-const LONGEST: Duration = Duration::from_secs(300);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Declares queues, exchange and bindings.
 ///
@@ -26,7 +26,7 @@ const LONGEST: Duration = Duration::from_secs(300);
 pub fn declare(connection: &mut Connection, plan: &Plan, options: &LoadOptions) -> Result<()> {
     let durable = !options.transient;
     let arguments = queue_arguments(options.queue_type.as_deref());
-    all(
+    pipeline_all(
         connection,
         plan.queues.len(),
         "queue.declare-ok",
@@ -41,7 +41,7 @@ pub fn declare(connection: &mut Connection, plan: &Plan, options: &LoadOptions) 
     )?;
     let Some(kind) = plan.kind else { return Ok(()) };
     declare_exchange(connection, &plan.exchange, kind, durable)?;
-    all(
+    pipeline_all(
         connection,
         plan.bindings.len(),
         "queue.bind-ok",
@@ -65,19 +65,19 @@ pub fn delete(targets: &[Target], queues: &[String], exchange: &str) -> Result<(
     let mut connection = open_any(targets, "warren-bench clean-up")?;
     if !exchange.is_empty() {
         let delete = ExchangeDelete {
-            exchange: short(exchange)?,
+            exchange: short_str(exchange)?,
             if_unused: false,
             no_wait: false,
         };
         connection.call(delete)?;
     }
-    all(
+    pipeline_all(
         &mut connection,
         queues.len(),
         "queue.delete-ok",
         |index, out| {
             let delete = QueueDelete {
-                queue: short(&queues[index])?,
+                queue: short_str(&queues[index])?,
                 if_unused: false,
                 if_empty: false,
                 no_wait: false,
@@ -105,7 +105,7 @@ fn open_any(targets: &[Target], name: &str) -> Result<Connection> {
 ///
 /// # Errors
 /// That, and if the broker cannot be asked.
-pub fn require_free(target: &Target, exchange: &str) -> Result<()> {
+pub fn ensure_exchange_absent(target: &Target, exchange: &str) -> Result<()> {
     let mut connection = connection::open(target, "warren-bench check")?;
     let declare = ExchangeDeclare {
         passive: true,
@@ -113,7 +113,7 @@ pub fn require_free(target: &Target, exchange: &str) -> Result<()> {
     };
     match connection.call(declare) {
         Ok(()) => bail!("the exchange {exchange} exists already; name another one, or none"),
-        Err(Error::Ended(End::Closed(closed))) if closed.code == NOT_FOUND => {
+        Err(Error::Ended(Termination::Closed(closed))) if closed.code == NOT_FOUND => {
             Ok(connection.close()?)
         }
         Err(error) => Err(error.into()),
@@ -136,7 +136,7 @@ pub fn declare_exchange(
 
 fn exchange_declare(name: &str, kind: ExchangeType, durable: bool) -> Result<ExchangeDeclare<'_>> {
     Ok(ExchangeDeclare {
-        exchange: short(name)?,
+        exchange: short_str(name)?,
         kind: ShortStr::from_static(kind.name()),
         passive: false,
         durable,
@@ -165,7 +165,7 @@ pub fn queue_arguments(queue_type: Option<&str>) -> Vec<u8> {
 /// If the name is too long.
 pub fn write_queue(out: &mut Vec<u8>, name: &str, durable: bool, arguments: &[u8]) -> Result<()> {
     let declare = QueueDeclare {
-        queue: short(name)?,
+        queue: short_str(name)?,
         passive: false,
         durable,
         exclusive: false,
@@ -189,9 +189,9 @@ pub fn write_bind(out: &mut Vec<u8>, queue: &str, exchange: &str, binding: &Bind
     }
     let arguments = entries(&table);
     let bind = QueueBind {
-        queue: short(queue)?,
-        exchange: short(exchange)?,
-        routing_key: short(&binding.key)?,
+        queue: short_str(queue)?,
+        exchange: short_str(exchange)?,
+        routing_key: short_str(&binding.key)?,
         no_wait: false,
         arguments: Table::parse(&arguments)?,
     };
@@ -205,17 +205,17 @@ fn entries(table: &OwnedTable) -> Vec<u8> {
     bytes
 }
 
-fn all(
+fn pipeline_all(
     connection: &mut Connection,
     count: usize,
-    answer: &'static str,
+    reply: &'static str,
     write: impl FnMut(usize, &mut Vec<u8>) -> Result<()>,
 ) -> Result<()> {
-    let done = pipeline(connection, count, WINDOW, LONGEST, answer, write)?;
+    let done = pipeline(connection, count, WINDOW, SETUP_TIMEOUT, reply, write)?;
     if done < count {
         bail!(
-            "only {done} of {count} {answer} within {} s",
-            LONGEST.as_secs()
+            "only {done} of {count} {reply} within {} s",
+            SETUP_TIMEOUT.as_secs()
         );
     }
     Ok(())
@@ -229,31 +229,31 @@ pub fn pipeline(
     connection: &mut Connection,
     count: usize,
     window: u32,
-    longest: Duration,
-    answer: &'static str,
+    time_limit: Duration,
+    reply: &'static str,
     mut write: impl FnMut(usize, &mut Vec<u8>) -> Result<()>,
 ) -> Result<usize> {
-    let end = Instant::now() + longest;
+    let deadline = Instant::now() + time_limit;
     let window = window as usize;
-    let (mut sent, mut answered) = (0, 0);
+    let (mut sent, mut replied) = (0, 0);
     let mut bytes = Vec::new();
-    while sent < count && Instant::now() < end {
+    while sent < count && Instant::now() < deadline {
         bytes.clear();
-        let until = count.min(answered + window);
+        let until = count.min(replied + window);
         while sent < until {
             write(sent, &mut bytes)?;
             sent += 1;
         }
         connection.send(&bytes)?;
         // Half the window stays under way while the next half is written.
-        while sent - answered > window / 2 {
-            connection.answer(answer)?;
-            answered += 1;
+        while sent - replied > window / 2 {
+            connection.wait_for_reply(reply)?;
+            replied += 1;
         }
     }
-    while answered < sent {
-        connection.answer(answer)?;
-        answered += 1;
+    while replied < sent {
+        connection.wait_for_reply(reply)?;
+        replied += 1;
     }
-    Ok(answered)
+    Ok(replied)
 }

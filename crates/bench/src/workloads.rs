@@ -95,7 +95,7 @@ Example: warren-bench compare --base 127.0.0.1:5672 --other 127.0.0.1:5673 trans
 
 /// The results of one run of a workload.
 #[derive(Debug)]
-pub struct Measured {
+pub struct WorkloadResult {
     /// Deliveries, or declarations, a second.
     pub per_second: f64,
     /// Deliveries of confirmed messages that are lost.
@@ -104,7 +104,7 @@ pub struct Measured {
     pub errors: Vec<String>,
 }
 
-impl Measured {
+impl WorkloadResult {
     fn unchecked(per_second: f64) -> Self {
         Self {
             per_second,
@@ -156,14 +156,18 @@ impl Workload {
     ///
     /// # Errors
     /// If it cannot begin.
-    pub fn run(self, brokers: &[crate::target::Target], times: &Times) -> Result<Measured> {
+    pub fn run(
+        self,
+        brokers: &[crate::target::Target],
+        settings: &WorkloadSettings,
+    ) -> Result<WorkloadResult> {
         match self.parse()? {
             Command::Load(mut options) => {
                 options.urls.url = brokers.to_vec();
-                (options.seconds, options.warmup) = (times.seconds, times.warmup);
-                options.durable_queues = times.durable_queues;
+                (options.seconds, options.warmup) = (settings.seconds, settings.warmup);
+                options.durable_queues = settings.durable_queues;
                 let report = load::run(&options)?;
-                Ok(Measured {
+                Ok(WorkloadResult {
                     per_second: report.received_per_second(),
                     lost_confirmed: report.lost_confirmed(),
                     errors: report.outcome.errors,
@@ -171,18 +175,18 @@ impl Workload {
             }
             Command::Declare(mut options) => {
                 options.urls.url = brokers.to_vec();
-                options.seconds = times.seconds;
-                Ok(Measured::unchecked(
+                options.seconds = settings.seconds;
+                Ok(WorkloadResult::unchecked(
                     declare::run(&options)?.first_per_second(),
                 ))
             }
             Command::Rules(mut options) => {
-                (options.urls.url, options.seconds) = (brokers.to_vec(), times.seconds);
-                rules::run(&options).map(Measured::unchecked)
+                (options.urls.url, options.seconds) = (brokers.to_vec(), settings.seconds);
+                rules::run(&options).map(WorkloadResult::unchecked)
             }
             Command::Calls(mut options) => {
-                (options.urls.url, options.seconds) = (brokers.to_vec(), times.seconds);
-                calls::run(&options).map(Measured::unchecked)
+                (options.urls.url, options.seconds) = (brokers.to_vec(), settings.seconds);
+                calls::run(&options).map(WorkloadResult::unchecked)
             }
             Command::Compare(_) => anyhow::bail!("a workload cannot be a comparison"),
         }
@@ -198,7 +202,7 @@ impl Workload {
 
 /// The options that a comparison sets for all its workloads.
 #[derive(Clone, Copy, Debug)]
-pub struct Times {
+pub struct WorkloadSettings {
     /// Measured seconds.
     pub seconds: u32,
     /// Seconds before them.
@@ -212,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_workload_is_a_command_and_is_documented() {
+    fn every_workload_parses_and_appears_in_help() {
         for workload in Workload::value_variants() {
             assert!(
                 matches!(

@@ -24,29 +24,29 @@ use rcgen::{
 };
 use time::{Duration, OffsetDateTime};
 
-use crate::known::{Known, is_same};
+use crate::known::{ExistingCertificate, is_same_host};
 
 mod known;
 
 /// The name that every node's certificate carries beside its own.
-const ANY_NODE: &str = "warren-node";
+const COMMON_NODE_NAME: &str = "warren-node";
 
 /// Before now, for machines whose clocks are behind.
-const BEGUN: Duration = Duration::days(1);
-const CA_LASTS: Duration = Duration::days(3650);
+const BACKDATE: Duration = Duration::days(1);
+const CA_VALIDITY: Duration = Duration::days(3650);
 /// Some browsers and phones take no server's certificate that lasts longer than 825 days.
-const LASTS: Duration = Duration::days(730);
+const LEAF_VALIDITY: Duration = Duration::days(730);
 /// A certificate that ends within this time is made anew.
-const RENEWED_BEFORE: Duration = Duration::days(30);
+const RENEWAL_WINDOW: Duration = Duration::days(30);
 
 /// Certificates that could not be made.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file or folder cannot be read or written.
-    #[error("cannot {what} {path}: {source}")]
+    #[error("cannot {operation} {path}: {source}")]
     File {
         /// The operation that failed.
-        what: &'static str,
+        operation: &'static str,
         /// With what.
         path: PathBuf,
         /// Why not.
@@ -54,23 +54,23 @@ pub enum Error {
     },
     /// The CA that is there is no use.
     #[error(
-        "the CA in {folder} is unusable ({source}); remove that folder, and all certificates are made anew"
+        "the CA in {dir} is unusable ({source}); remove that folder, and all certificates are made anew"
     )]
     Authority {
         /// Where it lies.
-        folder: PathBuf,
+        dir: PathBuf,
         /// The cause.
         source: rcgen::Error,
     },
     /// A certificate of that name is there that is of another kind.
     #[error(
-        "{path} is {whose} certificate, which would be lost: name another folder, or remove it and its key"
+        "{path} is {holder} certificate, which would be lost: name another folder, or remove it and its key"
     )]
     Kind {
         /// Its file.
         path: PathBuf,
         /// The kind of holder that it was made for.
-        whose: &'static str,
+        holder: &'static str,
     },
     /// A name cannot stand in a certificate, or no key could be made.
     #[error("cannot make the certificate of {name}: {source}")]
@@ -86,7 +86,7 @@ type Result<T> = std::result::Result<T, Error>;
 
 /// The certificates that were made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Made {
+pub struct Generated {
     /// The names that got a certificate, of those that were asked for; all if there is a new CA.
     pub names: Vec<String>,
     /// The CA, if it is new.
@@ -101,13 +101,13 @@ pub enum NewCa {
     /// The one that was there had ended: what it has signed is of no use any more.
     Renewed {
         /// The day of its end.
-        ended: String,
+        expired_on: String,
     },
 }
 
 /// The holders that are to have certificates.
 #[derive(Clone, Copy)]
-enum Holders<'a> {
+enum CertificateKind<'a> {
     /// Nodes that clients reach under these names and addresses.
     Nodes(&'a [String]),
     /// Users of clients.
@@ -122,8 +122,8 @@ enum Holders<'a> {
 /// # Errors
 /// When a file cannot be read or written, the CA that is there is no use, a name cannot stand in a
 /// certificate, or one is there that is a client's.
-pub fn ensure(folder: &Path, nodes: &[String], hosts: &[String]) -> Result<Made> {
-    ensure_all(folder, nodes, Holders::Nodes(hosts))
+pub fn ensure(dir: &Path, nodes: &[String], hosts: &[String]) -> Result<Generated> {
+    ensure_all(dir, nodes, CertificateKind::Nodes(hosts))
 }
 
 /// The same for clients that log in as these users, whose names are their certificates' common
@@ -131,82 +131,90 @@ pub fn ensure(folder: &Path, nodes: &[String], hosts: &[String]) -> Result<Made>
 ///
 /// # Errors
 /// As [`ensure`], and when a certificate is there that is a node's.
-pub fn ensure_clients(folder: &Path, users: &[String]) -> Result<Made> {
-    ensure_all(folder, users, Holders::Clients)
+pub fn ensure_clients(dir: &Path, users: &[String]) -> Result<Generated> {
+    ensure_all(dir, users, CertificateKind::Clients)
 }
 
-fn ensure_all(folder: &Path, names: &[String], holders: Holders<'_>) -> Result<Made> {
-    fs::create_dir_all(folder).map_err(file("make", folder))?;
-    let ca = Known::read(&folder.join("ca.pem"));
-    let ended = ca.as_ref().filter(|ca| ca.ends < now());
-    let new_ca = match ended {
-        _ if !is_there(folder, "ca") => Some(NewCa::First),
+fn ensure_all(dir: &Path, names: &[String], kind: CertificateKind<'_>) -> Result<Generated> {
+    fs::create_dir_all(dir).map_err(file_error("make", dir))?;
+    let ca = ExistingCertificate::read(&dir.join("ca.pem"));
+    let expired = ca.as_ref().filter(|ca| ca.not_after < now());
+    let new_ca = match expired {
+        _ if !key_pair_exists(dir, "ca") => Some(NewCa::First),
         Some(ca) => Some(NewCa::Renewed {
-            ended: ca.ends.date().to_string(),
+            expired_on: ca.not_after.date().to_string(),
         }),
         None => None,
     };
-    let mut made = Made {
+    let mut generated = Generated {
         names: Vec::new(),
         ca: new_ca,
     };
     for name in names {
-        let does = does(folder, name, holders, ca.as_ref())?;
-        if made.ca.is_some() || !does {
-            made.names.push(name.clone());
+        let reusable = is_reusable(dir, name, kind, ca.as_ref())?;
+        if generated.ca.is_some() || !reusable {
+            generated.names.push(name.clone());
         }
     }
-    if made.ca.is_some() {
-        make_ca(folder)?;
+    if generated.ca.is_some() {
+        generate_ca(dir)?;
     }
-    if !made.names.is_empty() {
-        let issuer = load_ca(folder)?;
-        for name in &made.names {
-            make(folder, name, holders, &issuer)?;
+    if !generated.names.is_empty() {
+        let issuer = load_ca(dir)?;
+        for name in &generated.names {
+            generate_certificate(dir, name, kind, &issuer)?;
         }
     }
-    Ok(made)
+    Ok(generated)
 }
 
 /// Whether there is a certificate of that name, with its key.
-fn is_there(folder: &Path, name: &str) -> bool {
-    ["pem", "key"].map(|ending| folder.join(format!("{name}.{ending}")).is_file()) == [true; 2]
+fn key_pair_exists(dir: &Path, name: &str) -> bool {
+    ["pem", "key"].map(|extension| dir.join(format!("{name}.{extension}")).is_file()) == [true; 2]
 }
 
 /// Whether what is there of that name does; an error if it is of another kind, and would be missed.
-fn does(folder: &Path, name: &str, holders: Holders<'_>, ca: Option<&Known>) -> Result<bool> {
-    let path = folder.join(format!("{name}.pem"));
-    let Some(known) = Known::read(&path) else {
-        return Ok(is_there(folder, name));
+fn is_reusable(
+    dir: &Path,
+    name: &str,
+    kind: CertificateKind<'_>,
+    ca: Option<&ExistingCertificate>,
+) -> Result<bool> {
+    let path = dir.join(format!("{name}.pem"));
+    let Some(existing) = ExistingCertificate::read(&path) else {
+        return Ok(key_pair_exists(dir, name));
     };
-    let names_do = match holders {
-        Holders::Nodes(_) if known.is_clients => {
+    let covers_names = match kind {
+        CertificateKind::Nodes(_) if existing.is_client_only => {
             return Err(Error::Kind {
                 path,
-                whose: "a client's",
+                holder: "a client's",
             });
         }
-        Holders::Clients if !known.is_clients => {
+        CertificateKind::Clients if !existing.is_client_only => {
             return Err(Error::Kind {
                 path,
-                whose: "a node's",
+                holder: "a node's",
             });
         }
-        Holders::Nodes(hosts) => {
-            let own = [ANY_NODE, name].into_iter();
-            let mut wanted = own.chain(hosts.iter().map(String::as_str));
-            wanted.all(|name| known.is_for(name))
+        CertificateKind::Nodes(hosts) => {
+            let node_names = [COMMON_NODE_NAME, name].into_iter();
+            let mut wanted = node_names.chain(hosts.iter().map(String::as_str));
+            wanted.all(|name| existing.covers_host(name))
         }
-        Holders::Clients => true,
+        CertificateKind::Clients => true,
     };
-    let is_of_earlier = ca.is_some_and(|ca| known.is_of_earlier(ca));
-    let lasts = known.ends >= now() + RENEWED_BEFORE;
-    Ok(is_there(folder, name) && names_do && lasts && !is_of_earlier)
+    let has_replaced_ca = ca.is_some_and(|ca| existing.is_signed_by_replaced_ca(ca));
+    let outlasts_renewal_window = existing.not_after >= now() + RENEWAL_WINDOW;
+    Ok(key_pair_exists(dir, name) && covers_names && outlasts_renewal_window && !has_replaced_ca)
 }
 
-fn file<'a>(what: &'static str, path: &'a Path) -> impl Fn(std::io::Error) -> Error + use<'a> {
+fn file_error<'a>(
+    operation: &'static str,
+    path: &'a Path,
+) -> impl Fn(std::io::Error) -> Error + use<'a> {
     move |source| Error::File {
-        what,
+        operation,
         path: path.to_owned(),
         source,
     }
@@ -220,12 +228,12 @@ fn now() -> OffsetDateTime {
 }
 
 /// Sets from when to when a certificate is valid.
-fn lasts(parameters: &mut CertificateParams, long: Duration) {
+fn set_validity(parameters: &mut CertificateParams, validity: Duration) {
     let now = now();
-    (parameters.not_before, parameters.not_after) = (now - BEGUN, now + long);
+    (parameters.not_before, parameters.not_after) = (now - BACKDATE, now + validity);
 }
 
-fn make_ca(folder: &Path) -> Result<()> {
+fn generate_ca(dir: &Path) -> Result<()> {
     let signed = || {
         let mut parameters = CertificateParams::new(Vec::new())?;
         parameters
@@ -233,7 +241,7 @@ fn make_ca(folder: &Path) -> Result<()> {
             .push(DnType::CommonName, "Warren CA");
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        lasts(&mut parameters, CA_LASTS);
+        set_validity(&mut parameters, CA_VALIDITY);
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         Ok((parameters.self_signed(&key)?, key))
     };
@@ -241,38 +249,38 @@ fn make_ca(folder: &Path) -> Result<()> {
         name: "the CA".to_owned(),
         source,
     })?;
-    write(&folder.join("ca.key"), &key.serialize_pem(), 0o600)?;
-    write(&folder.join("ca.pem"), &certificate.pem(), 0o644)
+    write_atomically(&dir.join("ca.key"), &key.serialize_pem(), 0o600)?;
+    write_atomically(&dir.join("ca.pem"), &certificate.pem(), 0o644)
 }
 
-fn load_ca(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
+fn load_ca(dir: &Path) -> Result<Issuer<'static, KeyPair>> {
     let read = |name: &str| {
-        let path = folder.join(name);
-        fs::read_to_string(&path).map_err(file("read", &path))
+        let path = dir.join(name);
+        fs::read_to_string(&path).map_err(file_error("read", &path))
     };
     let unusable = |source| Error::Authority {
-        folder: folder.to_owned(),
+        dir: dir.to_owned(),
         source,
     };
     let key = KeyPair::from_pem(&read("ca.key")?).map_err(unusable)?;
     Issuer::from_ca_cert_pem(&read("ca.pem")?, key).map_err(unusable)
 }
 
-fn make(
-    folder: &Path,
+fn generate_certificate(
+    dir: &Path,
     name: &str,
-    holders: Holders<'_>,
+    kind: CertificateKind<'_>,
     issuer: &Issuer<'static, KeyPair>,
 ) -> Result<()> {
     let signed = || {
-        let mut parameters = match holders {
-            Holders::Nodes(hosts) => of_node(folder, name, hosts)?,
-            Holders::Clients => of_client(),
+        let mut parameters = match kind {
+            CertificateKind::Nodes(hosts) => node_params(dir, name, hosts)?,
+            CertificateKind::Clients => client_params(),
         };
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.use_authority_key_identifier_extension = true;
-        lasts(&mut parameters, LASTS);
+        set_validity(&mut parameters, LEAF_VALIDITY);
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         Ok((parameters.signed_by(&key, issuer)?, key))
     };
@@ -280,28 +288,24 @@ fn make(
         name: name.to_owned(),
         source,
     })?;
-    write(
-        &folder.join(format!("{name}.key")),
+    write_atomically(
+        &dir.join(format!("{name}.key")),
         &key.serialize_pem(),
         0o600,
     )?;
-    write(
-        &folder.join(format!("{name}.pem")),
-        &certificate.pem(),
-        0o644,
-    )
+    write_atomically(&dir.join(format!("{name}.pem")), &certificate.pem(), 0o644)
 }
 
-fn of_node(
-    folder: &Path,
+fn node_params(
+    dir: &Path,
     name: &str,
     hosts: &[String],
 ) -> std::result::Result<CertificateParams, rcgen::Error> {
-    let before = Known::read(&folder.join(format!("{name}.pem")));
-    let before = before.map_or(Vec::new(), |known| known.names);
-    let mut names = vec![ANY_NODE.to_owned(), name.to_owned()];
-    for host in hosts.iter().chain(&before) {
-        if !names.iter().any(|name| is_same(name, host)) {
+    let previous = ExistingCertificate::read(&dir.join(format!("{name}.pem")));
+    let previous = previous.map_or(Vec::new(), |existing| existing.names);
+    let mut names = vec![COMMON_NODE_NAME.to_owned(), name.to_owned()];
+    for host in hosts.iter().chain(&previous) {
+        if !names.iter().any(|name| is_same_host(name, host)) {
             names.push(host.clone());
         }
     }
@@ -313,26 +317,26 @@ fn of_node(
     Ok(parameters)
 }
 
-fn of_client() -> CertificateParams {
+fn client_params() -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     parameters
 }
 
 /// Writes a file as a whole: a run that is interrupted leaves no half of one.
-fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let draft = path.with_extension("draft");
+fn write_atomically(path: &Path, text: &str, mode: u32) -> Result<()> {
+    let temp_path = path.with_extension("draft");
     let written = (|| {
-        let _ = fs::remove_file(&draft);
+        let _ = fs::remove_file(&temp_path);
         let mut file = fs::OpenOptions::new()
             .write(true)
             .create_new(true)
             .mode(mode)
-            .open(&draft)?;
+            .open(&temp_path)?;
         file.write_all(text.as_bytes())?;
-        fs::rename(&draft, path)
+        fs::rename(&temp_path, path)
     })();
-    written.map_err(file("write", path))
+    written.map_err(file_error("write", path))
 }
 
 #[cfg(test)]
@@ -346,82 +350,88 @@ mod tests {
     }
 
     /// Makes nodes' certificates, and says whose.
-    fn made(folder: &Path, nodes: &[&str], hosts: &[&str]) -> Vec<String> {
-        ensure(folder, &names(nodes), &names(hosts)).unwrap().names
+    fn ensure_nodes(dir: &Path, nodes: &[&str], hosts: &[&str]) -> Vec<String> {
+        ensure(dir, &names(nodes), &names(hosts)).unwrap().names
     }
 
     #[test]
-    fn certificates_are_made_once_and_added_to_under_the_same_ca() {
-        let folder = tempfile::tempdir().unwrap();
-        let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
-        let first = ensure(folder.path(), &names(&["node1"]), &[]).unwrap();
+    fn existing_ca_and_certificates_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
+        let first = ensure(dir.path(), &names(&["node1"]), &[]).unwrap();
         assert_eq!(
             (&first.names[..], first.ca),
             (&names(&["node1"])[..], Some(NewCa::First))
         );
         let (ca, first) = (read("ca.pem"), read("node1.pem"));
-        let second = ensure(folder.path(), &names(&["node1", "node2"]), &[]).unwrap();
+        let second = ensure(dir.path(), &names(&["node1", "node2"]), &[]).unwrap();
         assert_eq!(
             (&second.names[..], second.ca),
             (&names(&["node2"])[..], None)
         );
         assert_eq!((read("ca.pem"), read("node1.pem")), (ca, first));
-        assert!(made(folder.path(), &["node1", "node2"], &[]).is_empty());
+        assert!(ensure_nodes(dir.path(), &["node1", "node2"], &[]).is_empty());
         assert_eq!(
-            fs::metadata(folder.path().join("node2.key"))
+            fs::metadata(dir.path().join("node2.key"))
                 .unwrap()
                 .permissions()
                 .mode()
                 & 0o777,
             0o600
         );
-        assert!(!folder.path().join("node2.draft").exists());
+        assert!(!dir.path().join("node2.draft").exists());
     }
 
     #[test]
-    fn a_certificate_that_lacks_a_name_is_made_anew_with_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let known = || Known::read(&folder.path().join("node1.pem")).unwrap().names;
+    fn certificate_missing_host_is_regenerated() {
+        let dir = tempfile::tempdir().unwrap();
+        let existing = || {
+            ExistingCertificate::read(&dir.path().join("node1.pem"))
+                .unwrap()
+                .names
+        };
         assert_eq!(
-            made(folder.path(), &["node1"], &["old.example", "::1"]),
+            ensure_nodes(dir.path(), &["node1"], &["old.example", "::1"]),
             ["node1"]
         );
         for hosts in [&["OLD.example"][..], &["0:0:0:0:0:0:0:1"], &[]] {
             assert!(
-                made(folder.path(), &["node1"], hosts).is_empty(),
+                ensure_nodes(dir.path(), &["node1"], hosts).is_empty(),
                 "{hosts:?}"
             );
         }
-        assert_eq!(made(folder.path(), &["node1"], &["new.example"]), ["node1"]);
         assert_eq!(
-            known(),
+            ensure_nodes(dir.path(), &["node1"], &["new.example"]),
+            ["node1"]
+        );
+        assert_eq!(
+            existing(),
             ["warren-node", "node1", "new.example", "old.example", "::1"]
         );
     }
 
     #[test]
-    fn a_clients_certificate_names_the_user_and_is_no_nodes() {
-        let folder = tempfile::tempdir().unwrap();
+    fn client_and_node_certificates_are_distinct() {
+        let dir = tempfile::tempdir().unwrap();
         let users = names(&["alice", "bob@example.com", "jos\u{e9}"]);
-        assert_eq!(ensure_clients(folder.path(), &users).unwrap().names, users);
-        assert!(
-            ensure_clients(folder.path(), &users)
-                .unwrap()
-                .names
-                .is_empty()
-        );
+        assert_eq!(ensure_clients(dir.path(), &users).unwrap().names, users);
+        assert!(ensure_clients(dir.path(), &users).unwrap().names.is_empty());
         for user in &users {
-            let known = Known::read(&folder.path().join(format!("{user}.pem"))).unwrap();
-            assert!(known.is_clients && known.names.is_empty(), "{user}");
+            let existing =
+                ExistingCertificate::read(&dir.path().join(format!("{user}.pem"))).unwrap();
+            assert!(
+                existing.is_client_only && existing.names.is_empty(),
+                "{user}"
+            );
         }
         // Neither takes the other's place.
-        made(folder.path(), &["node1"], &[]);
-        let as_node = ensure(folder.path(), &names(&["alice"]), &[]).unwrap_err();
+        ensure_nodes(dir.path(), &["node1"], &[]);
+        let as_node = ensure(dir.path(), &names(&["alice"]), &[]).unwrap_err();
         assert!(
             as_node.to_string().contains("a client's certificate"),
             "{as_node}"
         );
-        let as_client = ensure_clients(folder.path(), &names(&["node1"])).unwrap_err();
+        let as_client = ensure_clients(dir.path(), &names(&["node1"])).unwrap_err();
         assert!(
             as_client.to_string().contains("a node's certificate"),
             "{as_client}"
@@ -429,86 +439,87 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_ca_makes_every_certificate_anew() {
-        let folder = tempfile::tempdir().unwrap();
-        made(folder.path(), &["node1", "node2"], &[]);
-        let before = fs::read(folder.path().join("node1.pem")).unwrap();
-        fs::remove_file(folder.path().join("ca.key")).unwrap();
-        made(folder.path(), &["node1"], &[]);
-        assert_ne!(fs::read(folder.path().join("node1.pem")).unwrap(), before);
+    fn missing_ca_key_regenerates_all_certificates() {
+        let dir = tempfile::tempdir().unwrap();
+        ensure_nodes(dir.path(), &["node1", "node2"], &[]);
+        let previous = fs::read(dir.path().join("node1.pem")).unwrap();
+        fs::remove_file(dir.path().join("ca.key")).unwrap();
+        ensure_nodes(dir.path(), &["node1"], &[]);
+        assert_ne!(fs::read(dir.path().join("node1.pem")).unwrap(), previous);
         assert_eq!(
-            made(folder.path(), &["node1", "node2"], &[]),
+            ensure_nodes(dir.path(), &["node1", "node2"], &[]),
             ["node2"],
             "the lost one has signed it"
         );
     }
 
     /// Puts a CA there that ends so soon, with a key as earlier releases made them.
-    fn put_ca(folder: &Path, ends_in: Duration) {
+    fn write_ca(dir: &Path, expires_in: Duration) {
         let mut parameters = CertificateParams::new(Vec::new()).unwrap();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        lasts(&mut parameters, ends_in);
+        set_validity(&mut parameters, expires_in);
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let certificate = parameters.self_signed(&key).unwrap();
-        fs::write(folder.join("ca.key"), key.serialize_pem()).unwrap();
-        fs::write(folder.join("ca.pem"), certificate.pem()).unwrap();
+        fs::write(dir.join("ca.key"), key.serialize_pem()).unwrap();
+        fs::write(dir.join("ca.pem"), certificate.pem()).unwrap();
     }
 
     /// Puts a node's certificate of that CA there that ends so soon.
-    fn put_node(folder: &Path, name: &str, ends_in: Duration) {
+    fn write_node_certificate(dir: &Path, name: &str, expires_in: Duration) {
         let hosts = ["warren-node", name, "old.example", "10.0.0.1"];
         let mut parameters = CertificateParams::new(names(&hosts)).unwrap();
-        lasts(&mut parameters, ends_in);
+        set_validity(&mut parameters, expires_in);
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
-        let certificate = parameters
-            .signed_by(&key, &load_ca(folder).unwrap())
-            .unwrap();
-        fs::write(folder.join(format!("{name}.key")), key.serialize_pem()).unwrap();
-        fs::write(folder.join(format!("{name}.pem")), certificate.pem()).unwrap();
+        let certificate = parameters.signed_by(&key, &load_ca(dir).unwrap()).unwrap();
+        fs::write(dir.join(format!("{name}.key")), key.serialize_pem()).unwrap();
+        fs::write(dir.join(format!("{name}.pem")), certificate.pem()).unwrap();
     }
 
     #[test]
-    fn what_ends_is_made_anew_with_its_names() {
-        let folder = tempfile::tempdir().unwrap();
-        let known = |name: &str| Known::read(&folder.path().join(name)).unwrap();
+    fn expiring_certificate_is_renewed_with_same_names() {
+        let dir = tempfile::tempdir().unwrap();
+        let existing = |name: &str| ExistingCertificate::read(&dir.path().join(name)).unwrap();
         let nodes = ["node1", "node2"];
-        put_ca(folder.path(), Duration::days(2));
-        put_node(folder.path(), "node1", Duration::days(29));
-        put_node(folder.path(), "node2", Duration::days(31));
-        let ca = fs::read(folder.path().join("ca.pem")).unwrap();
-        assert_eq!(made(folder.path(), &nodes, &[]), ["node1"]);
-        assert_eq!(fs::read(folder.path().join("ca.pem")).unwrap(), ca);
-        let renewed = known("node1.pem");
+        write_ca(dir.path(), Duration::days(2));
+        write_node_certificate(dir.path(), "node1", Duration::days(29));
+        write_node_certificate(dir.path(), "node2", Duration::days(31));
+        let ca = fs::read(dir.path().join("ca.pem")).unwrap();
+        assert_eq!(ensure_nodes(dir.path(), &nodes, &[]), ["node1"]);
+        assert_eq!(fs::read(dir.path().join("ca.pem")).unwrap(), ca);
+        let renewed = existing("node1.pem");
         assert_eq!(
             renewed.names,
             ["warren-node", "node1", "old.example", "10.0.0.1"]
         );
-        let left = renewed.ends - now();
-        assert!(left > Duration::days(729) && left <= LASTS, "{left}");
-        assert!(made(folder.path(), &nodes, &[]).is_empty());
+        let left = renewed.not_after - now();
+        assert!(
+            left > Duration::days(729) && left <= LEAF_VALIDITY,
+            "{left}"
+        );
+        assert!(ensure_nodes(dir.path(), &nodes, &[]).is_empty());
 
-        put_ca(folder.path(), Duration::days(-1));
-        let ended = known("ca.pem").ends.date().to_string();
-        let made = ensure(folder.path(), &names(&nodes), &[]).unwrap();
-        assert_eq!(made.names, nodes);
-        assert_eq!(made.ca, Some(NewCa::Renewed { ended }));
-        assert!(known("ca.pem").ends - now() > Duration::days(3649));
+        write_ca(dir.path(), Duration::days(-1));
+        let expired_on = existing("ca.pem").not_after.date().to_string();
+        let generated = ensure(dir.path(), &names(&nodes), &[]).unwrap();
+        assert_eq!(generated.names, nodes);
+        assert_eq!(generated.ca, Some(NewCa::Renewed { expired_on }));
+        assert!(existing("ca.pem").not_after - now() > Duration::days(3649));
     }
 
     #[test]
-    fn a_spoilt_ca_says_what_to_do() {
-        let folder = tempfile::tempdir().unwrap();
-        made(folder.path(), &["node1"], &[]);
-        fs::write(folder.path().join("ca.pem"), "spoilt").unwrap();
-        let error = ensure(folder.path(), &names(&["node2"]), &[]).unwrap_err();
+    fn corrupt_ca_reports_remedy() {
+        let dir = tempfile::tempdir().unwrap();
+        ensure_nodes(dir.path(), &["node1"], &[]);
+        fs::write(dir.path().join("ca.pem"), "spoilt").unwrap();
+        let error = ensure(dir.path(), &names(&["node2"]), &[]).unwrap_err();
         assert!(error.to_string().contains("remove that folder"), "{error}");
     }
 
     #[test]
-    fn a_name_that_no_certificate_can_carry_is_told() {
-        let folder = tempfile::tempdir().unwrap();
-        let error = ensure(folder.path(), &names(&["n\u{f6}de"]), &[]).unwrap_err();
+    fn non_ascii_node_name_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = ensure(dir.path(), &names(&["n\u{f6}de"]), &[]).unwrap_err();
         assert!(matches!(error, Error::Certificate { .. }), "{error}");
     }
 }

@@ -7,7 +7,7 @@
 
 use warren_protocol::{FrameKind, Method, RawFrame, ShortStr, parse_content_header, parse_frame};
 
-use crate::{Answer, Closed, Delivery, End, Event, Input};
+use crate::{Closed, Delivery, Event, ReceiveBuffer, ReplyMethod, Termination};
 
 /// The state kept between the frames of a connection.
 #[derive(Debug, Default)]
@@ -20,9 +20,13 @@ pub struct Assembler {
 
 impl Assembler {
     /// Consumes frames up to the next event; none if the input does not hold all of it yet.
-    pub fn next(&mut self, input: &mut Input, frame_max: u32) -> Result<Option<Event>, End> {
+    pub fn next(
+        &mut self,
+        input: &mut ReceiveBuffer,
+        frame_max: u32,
+    ) -> Result<Option<Event>, Termination> {
         while let Some(frame) = parse_frame(input.unread(), frame_max)? {
-            let taken = self.take(frame);
+            let taken = self.handle_frame(frame);
             // A close is consumed as well: after a channel's, the connection goes on.
             input.consume(frame.wire_len());
             if let Some(event) = taken? {
@@ -33,14 +37,14 @@ impl Assembler {
     }
 
     /// Takes one frame, and returns the event that it completes.
-    pub fn take(&mut self, frame: RawFrame<'_>) -> Result<Option<Event>, End> {
-        let broken = |what: &str| Err(End::Broken(what.to_owned()));
+    pub fn handle_frame(&mut self, frame: RawFrame<'_>) -> Result<Option<Event>, Termination> {
+        let violation = |message: &str| Err(Termination::ProtocolViolation(message.to_owned()));
         match frame.kind {
             FrameKind::Heartbeat => return Ok(None),
             FrameKind::Method => {
                 let method = Method::decode(frame.payload)?;
                 if self.partial.is_some() {
-                    return broken(&format!("{} inside a content", method.name()));
+                    return violation(&format!("{} inside a content", method.name()));
                 }
                 Closed::check(&method)?;
                 self.partial = Some(event(method));
@@ -48,21 +52,21 @@ impl Assembler {
             FrameKind::Header => {
                 let header = parse_content_header(frame.payload)?;
                 if self.partial.is_none() || self.size.is_some() {
-                    return broken("a content header out of place");
+                    return violation("a content header out of place");
                 }
                 self.size = Some(header.body_size);
-                if let Some(Event::Delivered(message) | Event::Got(message)) = &mut self.partial {
+                if let Some(Event::Delivered(message) | Event::GetOk(message)) = &mut self.partial {
                     message.properties = header.properties.to_vec();
                 }
             }
             FrameKind::Body => match (self.size, self.body()) {
-                (_, None) => return broken("a body out of place"),
-                (None, Some(_)) => return broken("a body before its header"),
+                (_, None) => return violation("a body out of place"),
+                (None, Some(_)) => return violation("a body before its header"),
                 (Some(_), Some(body)) => body.extend_from_slice(frame.payload),
             },
         }
         match (self.body().map(|body| body.len() as u64), self.size) {
-            (Some(got), Some(size)) if got > size => broken(&format!(
+            (Some(got), Some(size)) if got > size => violation(&format!(
                 "a body of {got} bytes where {size} were announced"
             )),
             // Both are none for a method without content.
@@ -74,8 +78,8 @@ impl Assembler {
     fn body(&mut self) -> Option<&mut Vec<u8>> {
         match self.partial.as_mut()? {
             Event::Returned(body) => Some(body),
-            Event::Delivered(delivery) | Event::Got(delivery) => Some(&mut delivery.body),
-            Event::Outcome { .. } | Event::Cancelled(_) | Event::Blocked(_) | Event::Answer(_) => {
+            Event::Delivered(delivery) | Event::GetOk(delivery) => Some(&mut delivery.body),
+            Event::Confirm { .. } | Event::Cancelled(_) | Event::Blocked(_) | Event::Reply(_) => {
                 None
             }
         }
@@ -86,7 +90,7 @@ impl Assembler {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest are answers")]
 fn event(method: Method<'_>) -> Event {
     let text = |text: ShortStr<'_>| text.to_string_lossy().into_owned();
-    let outcome = |tag, multiple, refused| Event::Outcome {
+    let outcome = |tag, multiple, refused| Event::Confirm {
         tag,
         multiple,
         refused,
@@ -103,7 +107,7 @@ fn event(method: Method<'_>) -> Event {
             key: text(deliver.routing_key),
             ..Delivery::default()
         }),
-        Method::BasicGetOk(got) => Event::Got(Delivery {
+        Method::BasicGetOk(got) => Event::GetOk(Delivery {
             remaining: got.message_count,
             tag: got.delivery_tag,
             redelivered: got.redelivered,
@@ -114,12 +118,12 @@ fn event(method: Method<'_>) -> Event {
         Method::BasicCancel(cancel) => Event::Cancelled(text(cancel.consumer_tag)),
         Method::ConnectionBlocked(_) => Event::Blocked(true),
         Method::ConnectionUnblocked => Event::Blocked(false),
-        Method::ConnectionTune(tune) => Event::Answer(Answer::Tune(tune.frame_max)),
-        Method::QueueDeclareOk(ok) => Event::Answer(Answer::Declared {
+        Method::ConnectionTune(tune) => Event::Reply(ReplyMethod::Tune(tune.frame_max)),
+        Method::QueueDeclareOk(ok) => Event::Reply(ReplyMethod::Declared {
             ready: ok.message_count,
             consumers: ok.consumer_count,
         }),
-        Method::QueuePurgeOk(ok) => Event::Answer(Answer::Purged(ok.message_count)),
-        _ => Event::Answer(Answer::Other(method.name())),
+        Method::QueuePurgeOk(ok) => Event::Reply(ReplyMethod::Purged(ok.message_count)),
+        _ => Event::Reply(ReplyMethod::Other(method.name())),
     }
 }

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use warren_protocol::Method;
 
-use crate::{Answer, Assembler, End, Error, Event, FRAME_MAX, Handshake, Input, Login};
+use crate::{
+    Assembler, Error, Event, FRAME_MAX, Handshake, Login, ReceiveBuffer, ReplyMethod, Termination,
+};
 use crate::{is_timeout, request};
 
 /// How often a blocked read or write looks up.
@@ -21,32 +23,32 @@ pub struct Connection {
     /// The socket; blocking, with timeouts of [`TICK`].
     pub socket: TcpStream,
     /// The bytes read so far.
-    pub input: Input,
+    pub input: ReceiveBuffer,
     /// The negotiated frame size.
     pub frame_max: u32,
     assembler: Assembler,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Connection {
     /// Connects and opens the channel. Connecting, each write and each wait may take `patience`.
-    pub fn open(address: SocketAddr, login: Login<'_>, patience: Duration) -> Result<Self, Error> {
-        let socket = TcpStream::connect_timeout(&address, patience)?;
+    pub fn open(address: SocketAddr, login: Login<'_>, timeout: Duration) -> Result<Self, Error> {
+        let socket = TcpStream::connect_timeout(&address, timeout)?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(TICK))?;
         socket.set_write_timeout(Some(TICK))?;
         let mut connection = Self {
             socket,
-            input: Input::default(),
+            input: ReceiveBuffer::default(),
             frame_max: FRAME_MAX,
             assembler: Assembler::default(),
-            patience,
+            timeout,
         };
         let mut handshake = Handshake::new(login);
-        while let Some((bytes, answer)) = handshake.step() {
+        while let Some((bytes, expected)) = handshake.step() {
             connection.send(&bytes)?;
-            if let Some(answer) = answer {
-                connection.frame_max = handshake.negotiate(connection.answer(answer)?);
+            if let Some(expected) = expected {
+                connection.frame_max = handshake.negotiate(connection.wait_for_reply(expected)?);
             }
         }
         Ok(connection)
@@ -57,11 +59,12 @@ impl Connection {
         self.call(request::close())
     }
 
-    /// Sends a request and waits for its [answer](Self::answer).
+    /// Sends a request and waits for its [answer](Self::wait_for_reply).
     pub fn call<'a>(&mut self, method: impl Into<Method<'a>>) -> Result<(), Error> {
         let method = method.into();
         self.send(&request::frame(method))?;
-        self.answer(request::answer_to(&method)).map(drop)
+        self.wait_for_reply(request::reply_name_for(&method))
+            .map(drop)
     }
 
     /// Writes all of `bytes`.
@@ -70,7 +73,9 @@ impl Connection {
         while !bytes.is_empty() {
             match self.socket.write(bytes) {
                 Ok(count) => bytes = &bytes[count..],
-                Err(error) if is_timeout(&error) => self.in_time("read by the broker", since)?,
+                Err(error) if is_timeout(&error) => {
+                    self.check_timeout("read by the broker", since)?
+                }
                 Err(error) => return Err(error.into()),
             }
         }
@@ -79,15 +84,15 @@ impl Connection {
 
     /// Waits for the answer of that name. Another answer or a cancel is an error; messages and
     /// outcomes that come before it are passed over.
-    pub fn answer(&mut self, name: &'static str) -> Result<Answer, Error> {
+    pub fn wait_for_reply(&mut self, name: &'static str) -> Result<ReplyMethod, Error> {
         let since = Instant::now();
         loop {
             match self.event_since(name, since)? {
-                Event::Answer(answer) if answer.name() == name => return Ok(answer),
-                other @ (Event::Answer(_) | Event::Got(_) | Event::Cancelled(_)) => {
+                Event::Reply(reply) if reply.name() == name => return Ok(reply),
+                other @ (Event::Reply(_) | Event::GetOk(_) | Event::Cancelled(_)) => {
                     return Err(Error::Unexpected(Box::new(other), name));
                 }
-                Event::Outcome { .. }
+                Event::Confirm { .. }
                 | Event::Returned(_)
                 | Event::Delivered(_)
                 | Event::Blocked(_) => {}
@@ -101,7 +106,7 @@ impl Connection {
     }
 
     /// After a failure: reads on while something comes, for the reason that the broker gave.
-    pub fn close_reason(&mut self) -> Option<End> {
+    pub fn close_reason(&mut self) -> Option<Termination> {
         loop {
             match self.assembler.next(&mut self.input, self.frame_max) {
                 Ok(Some(_)) => {}
@@ -116,14 +121,14 @@ impl Connection {
             if let Some(event) = self.assembler.next(&mut self.input, self.frame_max)? {
                 return Ok(event);
             }
-            self.in_time(awaited, since)?;
+            self.check_timeout(awaited, since)?;
             self.input.fill(&mut self.socket)?;
         }
     }
 
-    fn in_time(&self, awaited: &'static str, since: Instant) -> Result<(), Error> {
-        if since.elapsed() >= self.patience {
-            return Err(Error::TimedOut(awaited, self.patience));
+    fn check_timeout(&self, awaited: &'static str, since: Instant) -> Result<(), Error> {
+        if since.elapsed() >= self.timeout {
+            return Err(Error::TimedOut(awaited, self.timeout));
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ pub enum Error {
     TimedOut(&'static str, Duration),
     /// The broker closed, or broke the protocol.
     #[error(transparent)]
-    Ended(#[from] End),
+    Ended(#[from] Termination),
     /// The first came where the second was waited for.
     #[error("the broker sent {0:?} instead of {1}")]
     Unexpected(Box<crate::Event>, &'static str),
@@ -24,24 +24,24 @@ pub enum Error {
 
 /// The broker's input ends the channel, or the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum End {
+pub enum Termination {
     /// It closed, as the protocol provides.
     #[error(transparent)]
     Closed(#[from] Closed),
     /// It sent what the protocol does not allow.
     #[error("{0}")]
-    Broken(String),
+    ProtocolViolation(String),
 }
 
-impl From<DecodeError> for End {
+impl From<DecodeError> for Termination {
     fn from(error: DecodeError) -> Self {
-        Self::Broken(error.to_string())
+        Self::ProtocolViolation(error.to_string())
     }
 }
 
-impl From<FrameError> for End {
+impl From<FrameError> for Termination {
     fn from(error: FrameError) -> Self {
-        Self::Broken(error.to_string())
+        Self::ProtocolViolation(error.to_string())
     }
 }
 
@@ -50,7 +50,7 @@ impl From<FrameError> for End {
 #[error("the broker closed the {scope}: {code} {text}")]
 pub struct Closed {
     /// The scope that is closed.
-    pub scope: Scope,
+    pub scope: CloseScope,
     /// The reply code.
     pub code: u16,
     /// The broker's words.
@@ -62,9 +62,9 @@ impl Closed {
     #[inline]
     pub fn check(method: &Method<'_>) -> Result<(), Self> {
         let (scope, code, text) = if let Method::ConnectionClose(close) = method {
-            (Scope::Connection, close.reply_code, close.reply_text)
+            (CloseScope::Connection, close.reply_code, close.reply_text)
         } else if let Method::ChannelClose(close) = method {
-            (Scope::Channel, close.reply_code, close.reply_text)
+            (CloseScope::Channel, close.reply_code, close.reply_text)
         } else {
             return Ok(());
         };
@@ -75,14 +75,14 @@ impl Closed {
 
 /// The reach of a close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum CloseScope {
     /// The connection.
     Connection,
     /// The channel; the connection goes on.
     Channel,
 }
 
-impl fmt::Display for Scope {
+impl fmt::Display for CloseScope {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
             Self::Connection => "connection",

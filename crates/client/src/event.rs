@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// `basic.ack` or `basic.nack` of a publish.
-    Outcome {
+    Confirm {
         /// The publish's number on the channel.
         tag: u64,
         /// And all before it.
@@ -17,13 +17,13 @@ pub enum Event {
     /// `basic.deliver`.
     Delivered(Delivery),
     /// `basic.get-ok`.
-    Got(Delivery),
+    GetOk(Delivery),
     /// `basic.cancel`, with the consumer's tag.
     Cancelled(String),
     /// `connection.blocked` or, if false, `connection.unblocked`.
     Blocked(bool),
     /// Any other method.
-    Answer(Answer),
+    Reply(ReplyMethod),
 }
 
 /// A message from a queue.
@@ -49,7 +49,7 @@ pub struct Delivery {
 
 /// A method that answers one of the client's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ReplyMethod {
     /// `connection.tune`, with the broker's largest frame in bytes (0: any).
     Tune(u32),
     /// `queue.declare-ok`.
@@ -65,7 +65,7 @@ pub enum Answer {
     Other(&'static str),
 }
 
-impl Answer {
+impl ReplyMethod {
     /// The method's name in the specification.
     pub const fn name(self) -> &'static str {
         match self {

@@ -6,7 +6,7 @@ use warren_protocol::{
 };
 
 use crate::request::frame;
-use crate::{Answer, FRAME_MAX};
+use crate::{FRAME_MAX, ReplyMethod};
 
 /// As whom a client connects, and what it asks for.
 #[derive(Clone, Copy)]
@@ -105,8 +105,8 @@ impl<'a> Handshake<'a> {
 
     /// Takes a step's answer, and returns the largest frame from now on: [`FRAME_MAX`], unless the
     /// broker has offered less.
-    pub fn negotiate(&mut self, answer: Answer) -> u32 {
-        if let Answer::Tune(offered @ 1..) = answer {
+    pub fn negotiate(&mut self, reply: ReplyMethod) -> u32 {
+        if let ReplyMethod::Tune(offered @ 1..) = reply {
             self.frame_max = offered.min(FRAME_MAX);
         }
         self.frame_max

@@ -8,13 +8,13 @@ const INPUT_LEN: usize = 256 * 1024;
 
 /// The buffer.
 #[derive(Debug, Default)]
-pub struct Input {
+pub struct ReceiveBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
 }
 
-impl Input {
+impl ReceiveBuffer {
     /// The bytes read and not consumed.
     #[inline]
     pub fn unread(&self) -> &[u8] {
@@ -70,8 +70,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_grows_only_when_it_is_full() {
-        let mut input = Input::default();
+    fn buffer_grows_only_when_full() {
+        let mut input = ReceiveBuffer::default();
         for (consumed, read) in [(0, INPUT_LEN), (5, 5), (0, INPUT_LEN)] {
             input.consume(consumed);
             assert_eq!(input.fill(&mut io::repeat(1)).unwrap(), Some(read));
@@ -79,8 +79,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_consumed_stays_in_front() {
-        let mut input = Input::default();
+    fn unconsumed_bytes_survive_next_read() {
+        let mut input = ReceiveBuffer::default();
         assert_eq!(input.fill(&mut &b"abc"[..]).unwrap(), Some(3));
         input.consume(2);
         assert_eq!(input.fill(&mut &b"de"[..]).unwrap(), Some(2));

@@ -21,10 +21,10 @@ mod tests;
 
 pub use assembler::Assembler;
 pub use connection::{Connection, TICK};
-pub use error::{Closed, End, Error, Scope};
-pub use event::{Answer, Delivery, Event};
+pub use error::{CloseScope, Closed, Error, Termination};
+pub use event::{Delivery, Event, ReplyMethod};
 pub use handshake::{Handshake, Login};
-pub use input::{Input, is_timeout};
+pub use input::{ReceiveBuffer, is_timeout};
 
 /// The one channel that is used.
 pub const CHANNEL: u16 = 1;

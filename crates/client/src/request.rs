@@ -21,7 +21,7 @@ pub fn frame<'a>(method: impl Into<Method<'a>>) -> Vec<u8> {
 
 /// The name of the method that answers a request; of one that is never answered, a name that no
 /// method has.
-pub fn answer_to(request: &Method<'_>) -> &'static str {
+pub fn reply_name_for(request: &Method<'_>) -> &'static str {
     // The only one whose answer does not have the next number.
     if let Method::ExchangeUnbind(_) = request {
         return "exchange.unbind-ok";

@@ -13,8 +13,8 @@ use crate::request::frame;
 use crate::*;
 
 /// The first event of frames that come byte by byte.
-fn first(bytes: &[u8]) -> Result<Option<Event>, End> {
-    let (mut input, mut assembler) = (Input::default(), Assembler::default());
+fn first_event(bytes: &[u8]) -> Result<Option<Event>, Termination> {
+    let (mut input, mut assembler) = (ReceiveBuffer::default(), Assembler::default());
     let mut events = bytes.chunks(1).filter_map(|mut byte| {
         input.fill(&mut byte).unwrap();
         assembler.next(&mut input, 4096).transpose()
@@ -23,7 +23,7 @@ fn first(bytes: &[u8]) -> Result<Option<Event>, End> {
 }
 
 #[test]
-fn a_delivery_is_whole_however_it_is_cut() {
+fn delivery_is_assembled_from_single_bytes() {
     for size in [0, 1, 10_000] {
         let (mut out, body) = (Vec::new(), vec![7; size]);
         write_deliver(&mut out, 1, 4096, b"c", 9, true, b"x", b"k", &[0, 0], &body);
@@ -37,14 +37,14 @@ fn a_delivery_is_whole_however_it_is_cut() {
             properties: vec![0, 0],
             body,
         };
-        assert_eq!(first(&out), Ok(Some(Event::Delivered(expected))));
+        assert_eq!(first_event(&out), Ok(Some(Event::Delivered(expected))));
     }
 }
 
 #[test]
-fn a_content_out_of_order_breaks_the_protocol() {
+fn out_of_order_content_is_protocol_violation() {
     // A letter a frame: return, header (for one byte), body (of two), heartbeat, close.
-    for (frames, why) in [
+    for (frames, message) in [
         ("h", "a content header out of place"),
         ("rhh", "a content header out of place"),
         ("b", "a body out of place"),
@@ -62,22 +62,25 @@ fn a_content_out_of_order_breaks_the_protocol() {
                 _ => out.extend(frame(request::close())),
             }
         }
-        assert_eq!(first(&out), Err(End::Broken(why.into())));
+        assert_eq!(
+            first_event(&out),
+            Err(Termination::ProtocolViolation(message.into()))
+        );
     }
 }
 
 #[test]
-fn the_smaller_frame_size_is_agreed_on() {
+fn smaller_frame_max_is_negotiated() {
     for (offered, agreed) in [(0, FRAME_MAX), (4096, 4096), (1 << 20, FRAME_MAX)] {
         let mut handshake = Handshake::new(Login::guest());
-        assert_eq!(handshake.negotiate(Answer::Tune(offered)), agreed);
+        assert_eq!(handshake.negotiate(ReplyMethod::Tune(offered)), agreed);
         let (tune_ok, _) = std::iter::from_fn(|| handshake.step()).nth(2).unwrap();
         assert_eq!(tune_ok[13..17], agreed.to_be_bytes());
     }
 }
 
 #[test]
-fn a_call_ends_with_its_answer_another_a_close_or_in_time() {
+fn call_fails_on_wrong_reply_close_or_timeout() {
     let script = [
         frame(ConnectionStart::default()),
         frame(ConnectionTune::default()),

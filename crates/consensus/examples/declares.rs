@@ -12,21 +12,21 @@ use rcgen::{
     PKCS_ED25519,
 };
 use tokio::time::Instant;
-use warren_consensus::{Config, Editions, Hooks, Metadata};
-use warren_model::command::{Binding, DeclareQueue, Destination, Place};
+use warren_consensus::{Config, DataGenerations, Metadata, MetadataHooks};
+use warren_model::command::{Binding, DeclareQueue, Destination, QueueLocation};
 use warren_model::{Command, Incarnation, NodeId, SessionId, ShardId};
-use warren_storage_rocksdb::{RocksStorage, Settings};
+use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 use warren_transport::{
     Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
     TrafficClass, Transport,
 };
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct NoHooks;
 
-impl Hooks for NoHooks {
-    fn applied(&self, _: u64, _: &[warren_routing::Event]) {}
+impl MetadataHooks for NoHooks {
+    fn applied(&self, _: u64, _: &[warren_routing::TableEvent]) {}
 }
 
 struct Forward(Metadata);
@@ -69,7 +69,7 @@ fn tls(ca: &CertifiedIssuer<'static, KeyPair>, name: &str) -> Tls {
     .unwrap()
 }
 
-async fn cluster(folder: &std::path::Path) -> (Vec<Metadata>, Vec<Arc<RocksStorage>>) {
+async fn cluster(dir: &std::path::Path) -> (Vec<Metadata>, Vec<Arc<RocksStorage>>) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ED25519).unwrap())
@@ -93,12 +93,16 @@ async fn cluster(folder: &std::path::Path) -> (Vec<Metadata>, Vec<Arc<RocksStora
     for (at, seed) in seeds.iter().enumerate() {
         let (id, incarnation) = (NodeId(at as u64 + 1), Incarnation(1));
         let storage =
-            Arc::new(RocksStorage::open(&folder.join(&seed.name), &Settings::default()).unwrap());
+            Arc::new(RocksStorage::open(&dir.join(&seed.name), &RocksSettings::default()).unwrap());
         let mut config = Config::new(id, incarnation, &seed.name, &seed.address, id.0);
         config.seeds = seeds.clone();
-        let metadata = Metadata::open(config, Editions::new(storage.clone()), Arc::new(NoHooks))
-            .await
-            .unwrap();
+        let metadata = Metadata::open(
+            config,
+            DataGenerations::new(storage.clone()),
+            Arc::new(NoHooks),
+        )
+        .await
+        .unwrap();
         let hello = Hello {
             cluster: None,
             node: id,
@@ -106,7 +110,7 @@ async fn cluster(folder: &std::path::Path) -> (Vec<Metadata>, Vec<Arc<RocksStora
             incarnation,
             address: seed.address.clone(),
             version: 1,
-            level: warren_model::Level::NEWEST,
+            level: warren_model::FeatureLevel::NEWEST,
         };
         let transport = warren_transport::Config::new(
             seed.address.parse().unwrap(),
@@ -126,7 +130,7 @@ async fn cluster(folder: &std::path::Path) -> (Vec<Metadata>, Vec<Arc<RocksStora
         storages.push(storage);
     }
     for node in &nodes {
-        assert!(node.wait_routable(DEADLINE).await, "{:?}", node.status());
+        assert!(node.wait_routable(TIMEOUT).await, "{:?}", node.status());
     }
     (nodes, storages)
 }
@@ -147,7 +151,7 @@ async fn one_at_a_time(node: &Metadata, name: &str, time: Duration) {
     let mut latencies = Vec::new();
     while began.elapsed() < time {
         let at = Instant::now();
-        node.propose(bind(format!("{name} {}", latencies.len())), DEADLINE)
+        node.propose(bind(format!("{name} {}", latencies.len())), TIMEOUT)
             .await
             .unwrap();
         latencies.push(at.elapsed());
@@ -172,7 +176,7 @@ async fn pipelined(node: &Metadata, name: &str, open: usize, time: Duration) {
         tasks.push(tokio::spawn(async move {
             let mut count = 0u64;
             while began.elapsed() < time {
-                node.propose(bind(format!("{name} {count}")), DEADLINE)
+                node.propose(bind(format!("{name} {count}")), TIMEOUT)
                     .await
                     .unwrap();
                 count += 1;
@@ -201,8 +205,8 @@ async fn main() {
             .nth(1)
             .map_or(3, |seconds| seconds.parse().unwrap()),
     );
-    let folder = tempfile::tempdir().unwrap();
-    let (nodes, _storages) = cluster(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, _storages) = cluster(dir.path()).await;
     let leader = nodes[0].status().leader.unwrap();
     let at_leader = nodes
         .iter()
@@ -221,9 +225,9 @@ async fn main() {
         server_named: false,
         arguments: Vec::new(),
         session: SessionId::default(),
-        place: Place::Shard(ShardId(0)),
+        location: QueueLocation::Shard(ShardId(0)),
     });
-    at_leader.propose(queue, DEADLINE).await.unwrap();
+    at_leader.propose(queue, TIMEOUT).await.unwrap();
     one_at_a_time(at_leader, "at the leader", time).await;
     one_at_a_time(elsewhere, "at another node", time).await;
     if std::env::args().nth(2).is_some() {

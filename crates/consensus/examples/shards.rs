@@ -17,17 +17,17 @@ use rcgen::{
 };
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use warren_consensus::{Committed, Editions, Leadership, Replica, Shards, ShardsConfig};
+use warren_consensus::{Committed, DataGenerations, Leadership, Replica, Shards, ShardsConfig};
 use warren_model::{Incarnation, NodeId, ShardId};
 use warren_storage::{Scan, Storage, StorageError};
-use warren_storage_rocksdb::{RocksStorage, Settings};
+use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 use warren_transport::{
     Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
     TrafficClass, Transport,
 };
 
 const SHARD: ShardId = ShardId(0);
-const DEADLINE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Entries that are kept in the log.
 const KEPT: u64 = 64;
 
@@ -56,28 +56,28 @@ impl Handler for Forward {
 }
 
 /// A call to a replica.
-enum Told {
+enum ReplicaEvent {
     Applied(Vec<Committed>),
     Leadership(Leadership),
 }
 
 /// A state that is only the last index: what is measured is the group.
-struct Teller(mpsc::UnboundedSender<Told>);
+struct ForwardingReplica(mpsc::UnboundedSender<ReplicaEvent>);
 
-impl Replica for Teller {
+impl Replica for ForwardingReplica {
     fn position(&self) -> Result<Option<Bytes>, StorageError> {
         Ok(None)
     }
 
     fn apply(&self, entries: Vec<Committed>) {
-        drop(self.0.send(Told::Applied(entries)));
+        drop(self.0.send(ReplicaEvent::Applied(entries)));
     }
 
     fn checkpoint(&self, _: Bytes) -> BoxFuture<'static, Result<(), StorageError>> {
         async { Ok(()) }.boxed()
     }
 
-    fn view(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
+    fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
         async { Ok(Box::new(std::iter::empty()) as Scan) }.boxed()
     }
 
@@ -93,12 +93,12 @@ impl Replica for Teller {
         async { Ok(()) }.boxed()
     }
 
-    fn forget(&self) -> BoxFuture<'static, Result<(), StorageError>> {
+    fn delete_state(&self) -> BoxFuture<'static, Result<(), StorageError>> {
         async { Ok(()) }.boxed()
     }
 
     fn leadership(&self, leadership: Leadership) {
-        drop(self.0.send(Told::Leadership(leadership)));
+        drop(self.0.send(ReplicaEvent::Leadership(leadership)));
     }
 }
 
@@ -120,7 +120,7 @@ fn tls(ca: &CertifiedIssuer<'static, KeyPair>, name: &str) -> Tls {
 
 struct Node {
     shards: Shards,
-    told: mpsc::UnboundedReceiver<Told>,
+    events: mpsc::UnboundedReceiver<ReplicaEvent>,
     storage: Arc<RocksStorage>,
     leading: Option<u64>,
 }
@@ -128,10 +128,10 @@ struct Node {
 impl Node {
     /// Waits for entries with payloads to be applied; releases what is behind. 0: leadership changed. None: the group has ended.
     async fn applied(&mut self) -> Option<usize> {
-        match self.told.recv().await? {
-            Told::Leadership(Leadership::Leading { term }) => self.leading = Some(term),
-            Told::Leadership(Leadership::Following { .. }) => self.leading = None,
-            Told::Applied(entries) => {
+        match self.events.recv().await? {
+            ReplicaEvent::Leadership(Leadership::Leading { term }) => self.leading = Some(term),
+            ReplicaEvent::Leadership(Leadership::Following { .. }) => self.leading = None,
+            ReplicaEvent::Applied(entries) => {
                 if let Some(last) = entries.last()
                     && last.index > 2 * KEPT
                     && last.index / KEPT != (last.index - entries.len() as u64) / KEPT
@@ -146,7 +146,7 @@ impl Node {
     }
 }
 
-async fn cluster(folder: &Path) -> Vec<Node> {
+async fn cluster(dir: &Path) -> Vec<Node> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ED25519).unwrap())
@@ -163,20 +163,20 @@ async fn cluster(folder: &Path) -> Vec<Node> {
             }
         })
         .collect();
-    let founders: Vec<NodeId> = (1..=3).map(NodeId).collect();
+    let members: Vec<NodeId> = (1..=3).map(NodeId).collect();
     let mut nodes = Vec::new();
     for (at, seed) in seeds.iter().enumerate() {
-        let id = founders[at];
+        let id = members[at];
         let storage =
-            Arc::new(RocksStorage::open(&folder.join(&seed.name), &Settings::default()).unwrap());
+            Arc::new(RocksStorage::open(&dir.join(&seed.name), &RocksSettings::default()).unwrap());
         let shards = Shards::new(
             ShardsConfig::new(id, id.0),
-            Editions::unwitnessed(storage.clone()),
+            DataGenerations::unchecked(storage.clone()),
         );
-        let (tell, told) = mpsc::unbounded_channel();
-        let replica = Arc::new(Teller(tell));
+        let (sender, events) = mpsc::unbounded_channel();
+        let replica = Arc::new(ForwardingReplica(sender));
         shards
-            .open(SHARD, replica, Some(founders.clone()))
+            .open(SHARD, replica, Some(members.clone()))
             .await
             .unwrap();
         let hello = Hello {
@@ -186,7 +186,7 @@ async fn cluster(folder: &Path) -> Vec<Node> {
             incarnation: Incarnation(1),
             address: seed.address.clone(),
             version: 1,
-            level: warren_model::Level::NEWEST,
+            level: warren_model::FeatureLevel::NEWEST,
         };
         let transport = warren_transport::Config::new(
             seed.address.parse().unwrap(),
@@ -201,7 +201,7 @@ async fn cluster(folder: &Path) -> Vec<Node> {
         shards.start(transport);
         nodes.push(Node {
             shards,
-            told,
+            events,
             storage,
             leading: None,
         });
@@ -211,7 +211,7 @@ async fn cluster(folder: &Path) -> Vec<Node> {
 
 /// Waits until one of the nodes leads, and takes it out.
 async fn leader(nodes: &mut Vec<Node>) -> (Node, u64) {
-    let until = Instant::now() + DEADLINE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         for at in 0..nodes.len() {
             while nodes[at].applied().now_or_never().flatten().is_some() {}
@@ -229,33 +229,33 @@ async fn measure(
     node: &mut Node,
     term: u64,
     bytes: usize,
-    flying: usize,
+    in_flight: usize,
     period: Duration,
 ) -> (usize, Vec<Duration>) {
     let payload = Bytes::from(vec![7u8; bytes]);
     let mut starts = std::collections::VecDeque::new();
-    let (mut count, mut took) = (0, Vec::new());
+    let (mut count, mut latencies) = (0, Vec::new());
     let until = Instant::now() + period;
     loop {
-        while starts.len() < flying && Instant::now() < until {
+        while starts.len() < in_flight && Instant::now() < until {
             assert!(node.shards.propose(SHARD, term, payload.clone()));
             starts.push_back(Instant::now());
         }
         if starts.is_empty() {
-            return (count, took);
+            return (count, latencies);
         }
         let applied = node.applied().await.unwrap();
         assert_eq!(node.leading, Some(term), "leadership was lost");
         for _ in 0..applied {
-            took.push(starts.pop_front().unwrap().elapsed());
+            latencies.push(starts.pop_front().unwrap().elapsed());
         }
         count += applied;
     }
 }
 
-fn percentile(took: &mut [Duration], percent: usize) -> Duration {
-    took.sort();
-    took[(took.len() - 1) * percent / 100]
+fn percentile(latencies: &mut [Duration], percent: usize) -> Duration {
+    latencies.sort();
+    latencies[(latencies.len() - 1) * percent / 100]
 }
 
 #[tokio::main]
@@ -264,20 +264,20 @@ async fn main() {
         .nth(1)
         .map_or(5, |seconds| seconds.parse().unwrap());
     let period = Duration::from_secs(seconds);
-    let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(dir.path()).await;
     let (mut leading, term) = leader(&mut nodes).await;
     for mut other in std::mem::take(&mut nodes) {
         nodes.push(Node {
             shards: other.shards.clone(),
-            told: mpsc::unbounded_channel().1,
+            events: mpsc::unbounded_channel().1,
             storage: other.storage.clone(),
             leading: None,
         });
         tokio::spawn(async move { while other.applied().await.is_some() {} });
     }
     measure(&mut leading, term, 256 << 10, 8, Duration::from_secs(1)).await;
-    for (bytes, flying) in [
+    for (bytes, in_flight) in [
         (256 << 10, 8),
         (256 << 10, 1),
         (16 << 10, 1),
@@ -285,14 +285,14 @@ async fn main() {
         (1 << 10, 64),
     ] {
         let syncs = leading.storage.stats().log_syncs;
-        let (count, mut took) = measure(&mut leading, term, bytes, flying, period).await;
+        let (count, mut latencies) = measure(&mut leading, term, bytes, in_flight, period).await;
         let syncs = leading.storage.stats().log_syncs - syncs;
         println!(
-            "{bytes:>7} bytes, {flying:>2} in flight: {:>8.0} entries/s, {:>6.1} MiB/s; p50 {:?}, p99 {:?}; {:.2} syncs an entry",
+            "{bytes:>7} bytes, {in_flight:>2} in flight: {:>8.0} entries/s, {:>6.1} MiB/s; p50 {:?}, p99 {:?}; {:.2} syncs an entry",
             count as f64 / period.as_secs_f64(),
             (count * bytes) as f64 / f64::from(1 << 20) / period.as_secs_f64(),
-            percentile(&mut took, 50),
-            percentile(&mut took, 99),
+            percentile(&mut latencies, 50),
+            percentile(&mut latencies, 99),
             syncs as f64 / count as f64,
         );
     }

@@ -23,54 +23,54 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_transport::Hello;
 
-use crate::editions::Standing;
-use crate::metadata::{BOOTSTRAP, Core, PRESENCE};
+use crate::editions::RollbackStatus;
+use crate::metadata::{BOOTSTRAP, MetadataCore, PRESENCE};
 use crate::raft::Member;
 use crate::wire::{LeaderHint, Reply, Request};
 
-const ASK_DEADLINE: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Becoming a member takes a commit.
-const JOIN_DEADLINE: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer without a lease than an election explains, in leases.
-const ADRIFT_LEASES: u32 = 2;
+const PROBE_AFTER_LEASES: u32 = 2;
 
-impl Core {
+impl MetadataCore {
     /// Whether this node has never belonged to a cluster.
     pub(crate) fn is_fresh(&self) -> bool {
         if !self.opened_fresh.load(Ordering::Acquire) {
             return false;
         }
         let metrics = self.raft.metrics();
-        let now = metrics.borrow_watched();
-        now.membership_config.nodes().next().is_none() && now.last_log_index.is_none()
+        let latest = metrics.borrow_watched();
+        latest.membership_config.nodes().next().is_none() && latest.last_log_index.is_none()
     }
 
     /// Whether this node may found a cluster, or be one of its founders.
-    pub(crate) fn may_found(&self) -> bool {
+    pub(crate) fn may_bootstrap(&self) -> bool {
         self.is_fresh() && !self.config.rejoins
     }
 
     /// Looks for a cluster, or founds one, whenever this node belongs to none. Never ends.
     pub(crate) async fn bootstrap(self: Arc<Self>) {
-        let mut adrift_since = Instant::now();
+        let mut leaseless_since = Instant::now();
         while !self.leaving.load(Ordering::Acquire) {
             if self.lease.is_valid() {
-                adrift_since = Instant::now();
+                leaseless_since = Instant::now();
             }
-            if self.editions.standing() != Standing::TakesPart {
+            if self.generations.rollback_status() != RollbackStatus::Participating {
                 // It may be a copy of what a node had before it belonged to a cluster.
             } else if self.is_fresh() {
-                self.come_in().await;
-            } else if self.estranged.swap(false, Ordering::AcqRel) && self.may_rejoin() {
+                self.join_or_bootstrap().await;
+            } else if self.not_a_member.swap(false, Ordering::AcqRel) && self.may_rejoin() {
                 let leader = *self.leader.borrow();
                 if let Some(leader) = leader {
                     self.join(leader).await;
                 }
-            } else if adrift_since.elapsed() > self.config.lease * ADRIFT_LEASES {
-                self.ask_around().await;
-                adrift_since = Instant::now();
+            } else if leaseless_since.elapsed() > self.config.lease * PROBE_AFTER_LEASES {
+                self.probe_for_leader().await;
+                leaseless_since = Instant::now();
             }
-            self.look_around(BOOTSTRAP).await;
+            self.wait_for_wakeup(BOOTSTRAP).await;
         }
     }
 
@@ -79,30 +79,27 @@ impl Core {
     fn may_rejoin(&self) -> bool {
         let is_new = self.opened_fresh.load(Ordering::Acquire);
         is_new
-            || !self
-                .machine
-                .table()
-                .read()
-                .nodes()
-                .any(|known| known.name == self.config.name && known.id != self.me() && known.up)
+            || !self.machine.table().read().nodes().any(|record| {
+                record.name == self.config.name && record.id != self.me() && record.up
+            })
     }
 
     /// Joins a leader of this cluster that a peer knows and this node does not.
-    async fn ask_around(&self) {
+    async fn probe_for_leader(&self) {
         // To ask is a sign of life, which a node must not give whose storage has ended its group.
         if self.raft.metrics().borrow_watched().running_state.is_err() {
             return;
         }
-        let own = self.machine.table().read().cluster().map(|(id, _)| id);
+        let own_cluster = self.machine.table().read().cluster().map(|(id, _)| id);
         let peers: Vec<NodeId> = self.links.lock().keys().copied().collect();
         for peer in peers {
-            if let Some(Reply::Standing {
+            if let Some(Reply::ClusterInfo {
                 leader: Some(leader),
                 cluster,
                 ..
-            }) = self.ask(peer, &Request::Probe, ASK_DEADLINE).await
+            }) = self.send_request(peer, &Request::Probe, PROBE_TIMEOUT).await
                 // A link that is older than this node's membership may lead into another cluster.
-                && (own.is_none() || cluster == own)
+                && (own_cluster.is_none() || cluster == own_cluster)
                 && Some(leader.node) != *self.leader.borrow()
                 && self.may_rejoin()
             {
@@ -111,22 +108,25 @@ impl Core {
         }
     }
 
-    async fn come_in(&self) {
+    async fn join_or_bootstrap(&self) {
         let peers: Vec<Hello> = self.links.lock().values().cloned().collect();
         let mut fresh: BTreeMap<String, Hello> = BTreeMap::new();
         for peer in peers {
-            match self.ask(peer.node, &Request::Probe, ASK_DEADLINE).await {
-                Some(Reply::Standing { fresh: true, .. }) => {
+            match self
+                .send_request(peer.node, &Request::Probe, PROBE_TIMEOUT)
+                .await
+            {
+                Some(Reply::ClusterInfo { fresh: true, .. }) => {
                     drop(fresh.insert(peer.name.clone(), peer))
                 }
-                Some(Reply::Standing { leader, .. }) => {
+                Some(Reply::ClusterInfo { leader, .. }) => {
                     return self.join_through(peer.node, leader).await;
                 }
                 Some(_) | None => {}
             }
         }
         let names = self.config.names();
-        if names.first() != Some(&self.config.name) || !self.may_found() {
+        if names.first() != Some(&self.config.name) || !self.may_bootstrap() {
             return;
         }
         let others: Vec<&Hello> = names
@@ -140,12 +140,12 @@ impl Core {
         }
         for peer in &others {
             match self
-                .ask(
+                .send_request(
                     peer.node,
-                    &Request::Promise {
+                    &Request::BootstrapPromise {
                         names: names.clone(),
                     },
-                    ASK_DEADLINE,
+                    PROBE_TIMEOUT,
                 )
                 .await
             {
@@ -156,10 +156,10 @@ impl Core {
                 Some(_) | None => return,
             }
         }
-        self.found(&others).await;
+        self.initialize_membership(&others).await;
     }
 
-    async fn found(&self, others: &[&Hello]) {
+    async fn initialize_membership(&self, others: &[&Hello]) {
         let mut members: BTreeMap<NodeId, Member> = others
             .iter()
             .map(|peer| {
@@ -198,39 +198,39 @@ impl Core {
             return;
         }
         if peer != leader.node && !self.links.lock().contains_key(&leader.node) {
-            *self.hinted.lock() = Some(leader);
-            return self.kicks[PRESENCE].notify_one();
+            *self.hinted_leader.lock() = Some(leader);
+            return self.wakeups[PRESENCE].notify_one();
         }
         self.join(leader.node).await;
     }
 
     async fn join(&self, leader: NodeId) {
-        if let Some(next) = self.ask_to_join(leader).await {
-            self.ask_to_join(next).await;
+        if let Some(next) = self.request_join(leader).await {
+            self.request_join(next).await;
         }
     }
 
     /// Asks a node to make this one a member. If that does not lead: who does, as it says.
-    async fn ask_to_join(&self, leader: NodeId) -> Option<NodeId> {
+    async fn request_join(&self, leader: NodeId) -> Option<NodeId> {
         let request = Request::Join {
             name: self.config.name.clone(),
             address: self.config.address.clone(),
         };
-        match self.ask(leader, &request, JOIN_DEADLINE).await {
+        match self.send_request(leader, &request, JOIN_TIMEOUT).await {
             Some(Reply::Joined) => tracing::debug!(node = %self.config.name, "is a member"),
             // It asks on, ten times a second: whoever reads the log is told once.
             Some(Reply::Refused(why)) => {
-                let mut told = self.refused.lock();
-                if *told != why {
+                let mut last_refusal = self.last_join_refusal.lock();
+                if *last_refusal != why {
                     tracing::warn!(node = %self.config.name, %why, "may not join the cluster yet");
-                    *told = why;
+                    *last_refusal = why;
                 }
             }
             Some(Reply::NotLeader { leader: next }) => {
-                let known = next.as_ref().map(|hint| hint.node);
-                *self.hinted.lock() = next;
-                self.kicks[PRESENCE].notify_one();
-                return known.filter(|next| *next != leader && *next != self.me());
+                let redirect = next.as_ref().map(|hint| hint.node);
+                *self.hinted_leader.lock() = next;
+                self.wakeups[PRESENCE].notify_one();
+                return redirect.filter(|next| *next != leader && *next != self.me());
             }
             Some(_) | None => {}
         }
@@ -239,7 +239,7 @@ impl Core {
 
     /// Makes a node a member, if this node leads and nothing speaks against it.
     pub(crate) async fn admit_member(&self, node: NodeId, name: String, address: String) -> Reply {
-        if self.ledger.with(|ledger| ledger.leading()).is_none() {
+        if self.lease_table.with(|ledger| ledger.leading()).is_none() {
             return Reply::NotLeader {
                 leader: self.leader_hint(),
             };
@@ -249,8 +249,8 @@ impl Core {
             .table()
             .read()
             .nodes()
-            .find(|known| known.name == name && known.id != node && known.up)
-            .map(|known| known.id);
+            .find(|record| record.name == name && record.id != node && record.up)
+            .map(|record| record.id);
         if let Some(namesake) = namesake {
             return Reply::Refused(format!(
                 "node {namesake} of the name '{name}' is still up; once it is marked down, node {node} may take its name"
@@ -258,14 +258,14 @@ impl Core {
         }
         // A node that was about to be removed may stay, and a new one is not taken for one that has
         // been silent for long.
-        self.ledger
-            .with(|ledger| ledger.welcome(node, Instant::now()));
-        let known = {
+        self.lease_table
+            .with(|ledger| ledger.admit(node, Instant::now()));
+        let is_member = {
             let metrics = self.raft.metrics();
-            let now = metrics.borrow_watched();
-            now.membership_config.get_node(&node).is_some()
+            let latest = metrics.borrow_watched();
+            latest.membership_config.get_node(&node).is_some()
         };
-        if known {
+        if is_member {
             return Reply::Joined;
         }
         tracing::info!(%node, %name, "a node joins the cluster");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use warren_model::{Command, Incarnation, Level, NodeId};
+use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
 use warren_transport::PeerAddress;
 
@@ -33,7 +33,7 @@ pub struct Config {
     /// Shards of a cluster that this node founds.
     pub shards: u16,
     /// The newest level that this node knows. Less than [`Level::NEWEST`] only where an older release is to be played.
-    pub knows: Level,
+    pub max_level: FeatureLevel,
     /// Period of the leader's heartbeats.
     pub heartbeat: Duration,
     /// Least and greatest time without a leader after which a node stands for election.
@@ -78,7 +78,7 @@ impl Config {
             rejoins: false,
             may_be_copy: false,
             shards: 12,
-            knows: Level::NEWEST,
+            max_level: FeatureLevel::NEWEST,
             heartbeat: Duration::from_millis(100),
             // Counted from when followers may vote again, which is the greater one after they last heard of the leader: another one leads 0.75 to 0.9 s after its
             // death, before the leases that it granted run out.
@@ -93,25 +93,25 @@ impl Config {
     }
 
     pub(crate) fn validate(&self) -> Result<(), OpenError> {
-        let bad = |why: String| Err(OpenError::Config(why));
-        let (least, greatest) = self.election_timeout;
+        let invalid = |why: String| Err(OpenError::Config(why));
+        let (min_timeout, max_timeout) = self.election_timeout;
         if self.name.is_empty() {
-            return bad("a node must have a name".into());
+            return invalid("a node must have a name".into());
         }
         if self.shards == 0 {
-            return bad("a cluster has at least one shard".into());
+            return invalid("a cluster has at least one shard".into());
         }
         if self.heartbeat < Duration::from_millis(10)
-            || least < self.heartbeat * 3
-            || greatest <= least
+            || min_timeout < self.heartbeat * 3
+            || max_timeout <= min_timeout
         {
-            return bad(format!(
-                "heartbeat {:?} and election timeout {least:?} to {greatest:?}: three heartbeats must fit in the least timeout, and the greatest must be longer",
+            return invalid(format!(
+                "heartbeat {:?} and election timeout {min_timeout:?} to {max_timeout:?}: three heartbeats must fit in the least timeout, and the greatest must be longer",
                 self.heartbeat
             ));
         }
         if self.lease < self.heartbeat * 4 {
-            return bad(format!(
+            return invalid(format!(
                 "a lease of {:?} is shorter than four heartbeats of {:?}",
                 self.lease, self.heartbeat
             ));
@@ -190,9 +190,9 @@ pub enum ProposeError {
     )]
     Level {
         /// The command's.
-        needed: Level,
+        needed: FeatureLevel,
         /// The cluster's, as this node's table has it.
-        level: Level,
+        level: FeatureLevel,
     },
     /// This node's part in the group has stopped.
     #[error("this node is shutting down")]

@@ -17,30 +17,30 @@ use std::collections::{BTreeMap, VecDeque};
 
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_model::{Incarnation, NodeId, Outcome};
+use warren_model::{CommandOutcome, Incarnation, NodeId};
 
-use crate::entry::{Decision, Malformed, VERSION, versioned};
+use crate::entry::{Decision, Malformed, VERSION, strip_version};
 
 /// How many numbers a proposer may have open: sent, and not yet answered.
 pub(crate) const WINDOW: u64 = 4096;
 const PROPOSER: u8 = b'p';
-const ANSWERS: u8 = b'a';
+const RESULTS: u8 = b'a';
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 struct ProposerRecord {
     incarnation: Incarnation,
     next: u64,
-    answered_below: u64,
+    completed_below: u64,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 struct RunRecord {
     index: u64,
-    outcomes: Vec<Outcome>,
+    outcomes: Vec<CommandOutcome>,
 }
 
 #[derive(Debug)]
-struct Proposer {
+struct ProposerState {
     record: ProposerRecord,
     /// Runs of answers by their first number, oldest first.
     runs: VecDeque<(u64, RunRecord)>,
@@ -48,7 +48,7 @@ struct Proposer {
 
 /// The way to treat a proposal.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum DedupVerdict {
     /// Apply it.
     Fresh,
     /// Answer this; nothing is to be applied.
@@ -61,58 +61,58 @@ pub(crate) type KeyChange = (Vec<u8>, Option<Vec<u8>>);
 /// All proposers that the group has heard of.
 #[derive(Debug, Default)]
 pub(crate) struct Dedup {
-    proposers: BTreeMap<NodeId, Proposer>,
+    proposers: BTreeMap<NodeId, ProposerState>,
 }
 
 impl Dedup {
-    /// Judges a proposal. After [`Verdict::Fresh`] its number counts as used, and [`Self::record`] must follow with the
+    /// Judges a proposal. After [`DedupVerdict::Fresh`] its number counts as used, and [`Self::record`] must follow with the
     /// entry's outcomes before the next entry is judged.
-    pub(crate) fn judge(
+    pub(crate) fn check(
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
         sequence: u64,
-        answered_below: u64,
+        completed_below: u64,
         changes: &mut Vec<KeyChange>,
-    ) -> Verdict {
+    ) -> DedupVerdict {
         if sequence == 0 {
-            return Verdict::Fresh;
+            return DedupVerdict::Fresh;
         }
-        let proposer = self.proposers.entry(node).or_insert_with(|| Proposer {
+        let proposer = self.proposers.entry(node).or_insert_with(|| ProposerState {
             record: ProposerRecord {
                 incarnation,
                 next: 1,
-                answered_below: 1,
+                completed_below: 1,
             },
             runs: VecDeque::new(),
         });
         if incarnation < proposer.record.incarnation {
-            return Verdict::Decided(Decision::Late);
+            return DedupVerdict::Decided(Decision::Late);
         }
         if incarnation > proposer.record.incarnation {
             proposer.forget_below(u64::MAX, node, changes);
             proposer.record = ProposerRecord {
                 incarnation,
                 next: 1,
-                answered_below: 1,
+                completed_below: 1,
             };
         }
-        if answered_below > proposer.record.answered_below {
-            proposer.record.answered_below = answered_below;
-            proposer.record.next = proposer.record.next.max(answered_below);
-            proposer.forget_below(answered_below, node, changes);
+        if completed_below > proposer.record.completed_below {
+            proposer.record.completed_below = completed_below;
+            proposer.record.next = proposer.record.next.max(completed_below);
+            proposer.forget_below(completed_below, node, changes);
         }
-        if sequence < proposer.record.answered_below {
-            return Verdict::Decided(Decision::Late);
+        if sequence < proposer.record.completed_below {
+            return DedupVerdict::Decided(Decision::Late);
         }
         if sequence < proposer.record.next {
-            return Verdict::Decided(proposer.answer(sequence));
+            return DedupVerdict::Decided(proposer.stored_decision(sequence));
         }
-        if sequence > proposer.record.next || sequence >= proposer.record.answered_below + WINDOW {
-            return Verdict::Decided(Decision::Early);
+        if sequence > proposer.record.next || sequence >= proposer.record.completed_below + WINDOW {
+            return DedupVerdict::Decided(Decision::Early);
         }
         proposer.record.next += 1;
-        Verdict::Fresh
+        DedupVerdict::Fresh
     }
 
     /// Keeps the answers of an entry's fresh proposals of one node, in the order in which they were judged.
@@ -120,14 +120,14 @@ impl Dedup {
         &mut self,
         node: NodeId,
         index: u64,
-        answers: Vec<(u64, Outcome)>,
+        results: Vec<(u64, CommandOutcome)>,
         changes: &mut Vec<KeyChange>,
     ) -> Result<(), Malformed> {
         let Some(proposer) = self.proposers.get_mut(&node) else {
             return Ok(());
         };
         let mut runs: Vec<(u64, RunRecord)> = Vec::new();
-        for (sequence, outcome) in answers.into_iter().filter(|(sequence, _)| *sequence > 0) {
+        for (sequence, outcome) in results.into_iter().filter(|(sequence, _)| *sequence > 0) {
             match runs.last_mut() {
                 Some((first, run)) if *first + run.outcomes.len() as u64 == sequence => {
                     run.outcomes.push(outcome)
@@ -145,7 +145,7 @@ impl Dedup {
             return Ok(());
         }
         for (first, run) in &runs {
-            changes.push((answers_key(node, *first), Some(archive(run)?)));
+            changes.push((results_key(node, *first), Some(archive(run)?)));
         }
         changes.push((proposer_key(node), Some(archive(&proposer.record)?)));
         proposer.runs.extend(runs);
@@ -155,18 +155,18 @@ impl Dedup {
     /// Takes in what was stored: keys of this module only, in key order.
     pub(crate) fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
         let bad = |why: &str| Malformed::new("record of proposals", why);
-        let archive = versioned(value, "record of proposals")?;
+        let archive = strip_version(value, "record of proposals")?;
         let (kind, rest) = key.split_first().ok_or_else(|| bad("empty key"))?;
         let (node, rest) = rest
             .split_first_chunk::<8>()
             .ok_or_else(|| bad("key cut short"))?;
         let node = NodeId(u64::from_be_bytes(*node));
         // Answers sort before proposers, so a proposer may be only half known until its own record comes.
-        let proposer = self.proposers.entry(node).or_insert_with(|| Proposer {
+        let proposer = self.proposers.entry(node).or_insert_with(|| ProposerState {
             record: ProposerRecord {
                 incarnation: Incarnation(0),
                 next: 1,
-                answered_below: 1,
+                completed_below: 1,
             },
             runs: VecDeque::new(),
         });
@@ -175,7 +175,7 @@ impl Dedup {
                 proposer.record = rkyv::from_bytes::<_, rancor::Error>(archive)
                     .map_err(|e| Malformed::new("proposer", e))?
             }
-            ANSWERS => {
+            RESULTS => {
                 let first = rest
                     .try_into()
                     .map(u64::from_be_bytes)
@@ -191,12 +191,12 @@ impl Dedup {
 
     /// The first bytes of this module's keys.
     pub(crate) fn is_key(key: &[u8]) -> bool {
-        matches!(key.first(), Some(&PROPOSER | &ANSWERS))
+        matches!(key.first(), Some(&PROPOSER | &RESULTS))
     }
 }
 
-impl Proposer {
-    fn answer(&self, sequence: u64) -> Decision {
+impl ProposerState {
+    fn stored_decision(&self, sequence: u64) -> Decision {
         let at = self.runs.partition_point(|(first, _)| *first <= sequence);
         let found = at
             .checked_sub(1)
@@ -216,7 +216,7 @@ impl Proposer {
         while let Some((first, run)) = self.runs.front()
             && first + run.outcomes.len() as u64 <= sequence
         {
-            changes.push((answers_key(node, *first), None));
+            changes.push((results_key(node, *first), None));
             self.runs.pop_front();
         }
     }
@@ -239,8 +239,8 @@ fn proposer_key(node: NodeId) -> Vec<u8> {
     [&[PROPOSER][..], &node.0.to_be_bytes()].concat()
 }
 
-fn answers_key(node: NodeId, first: u64) -> Vec<u8> {
-    [&[ANSWERS][..], &node.0.to_be_bytes(), &first.to_be_bytes()].concat()
+fn results_key(node: NodeId, first: u64) -> Vec<u8> {
+    [&[RESULTS][..], &node.0.to_be_bytes(), &first.to_be_bytes()].concat()
 }
 
 #[cfg(test)]
@@ -249,134 +249,151 @@ mod tests {
 
     const NODE: NodeId = NodeId(5);
 
-    fn judge(dedup: &mut Dedup, incarnation: u64, sequence: u64, answered_below: u64) -> Verdict {
-        dedup.judge(
+    fn check(
+        dedup: &mut Dedup,
+        incarnation: u64,
+        sequence: u64,
+        completed_below: u64,
+    ) -> DedupVerdict {
+        dedup.check(
             NODE,
             Incarnation(incarnation),
             sequence,
-            answered_below,
+            completed_below,
             &mut Vec::new(),
         )
     }
 
-    fn done(index: u64) -> Verdict {
-        Verdict::Decided(Decision::Done {
+    fn done(index: u64) -> DedupVerdict {
+        DedupVerdict::Decided(Decision::Done {
             index,
-            outcome: Outcome::Done,
+            outcome: CommandOutcome::Done,
         })
     }
 
     #[test]
-    fn a_repetition_gets_the_first_answer() {
+    fn duplicate_proposal_gets_original_result() {
         let mut dedup = Dedup::default();
-        assert_eq!(judge(&mut dedup, 1, 1, 1), Verdict::Fresh);
-        assert_eq!(judge(&mut dedup, 1, 2, 1), Verdict::Fresh);
+        assert_eq!(check(&mut dedup, 1, 1, 1), DedupVerdict::Fresh);
+        assert_eq!(check(&mut dedup, 1, 2, 1), DedupVerdict::Fresh);
         dedup
             .record(
                 NODE,
                 10,
-                vec![(1, Outcome::Done), (2, Outcome::Retry)],
+                vec![(1, CommandOutcome::Done), (2, CommandOutcome::Retry)],
                 &mut Vec::new(),
             )
             .unwrap();
-        assert_eq!(judge(&mut dedup, 1, 3, 1), Verdict::Fresh);
+        assert_eq!(check(&mut dedup, 1, 3, 1), DedupVerdict::Fresh);
         dedup
-            .record(NODE, 11, vec![(3, Outcome::Done)], &mut Vec::new())
+            .record(NODE, 11, vec![(3, CommandOutcome::Done)], &mut Vec::new())
             .unwrap();
-        assert_eq!(judge(&mut dedup, 1, 1, 1), done(10));
+        assert_eq!(check(&mut dedup, 1, 1, 1), done(10));
         assert_eq!(
-            judge(&mut dedup, 1, 2, 1),
-            Verdict::Decided(Decision::Done {
+            check(&mut dedup, 1, 2, 1),
+            DedupVerdict::Decided(Decision::Done {
                 index: 10,
-                outcome: Outcome::Retry
+                outcome: CommandOutcome::Retry
             })
         );
-        assert_eq!(judge(&mut dedup, 1, 3, 1), done(11));
+        assert_eq!(check(&mut dedup, 1, 3, 1), done(11));
     }
 
     #[test]
-    fn order_is_kept_and_given_up_numbers_are_skipped() {
+    fn proposals_apply_in_order_and_skip_abandoned_numbers() {
         let mut dedup = Dedup::default();
         assert_eq!(
-            judge(&mut dedup, 1, 2, 1),
-            Verdict::Decided(Decision::Early)
+            check(&mut dedup, 1, 2, 1),
+            DedupVerdict::Decided(Decision::Early)
         );
-        assert_eq!(judge(&mut dedup, 1, 2, 2), Verdict::Fresh);
+        assert_eq!(check(&mut dedup, 1, 2, 2), DedupVerdict::Fresh);
         dedup
-            .record(NODE, 4, vec![(2, Outcome::Done)], &mut Vec::new())
+            .record(NODE, 4, vec![(2, CommandOutcome::Done)], &mut Vec::new())
             .unwrap();
-        assert_eq!(judge(&mut dedup, 1, 1, 1), Verdict::Decided(Decision::Late));
-        // One entry may hold numbers with a gap between them, where the proposer gave up meanwhile.
-        assert_eq!(judge(&mut dedup, 1, 3, 2), Verdict::Fresh);
         assert_eq!(
-            judge(&mut dedup, 1, 6, 3),
-            Verdict::Decided(Decision::Early)
+            check(&mut dedup, 1, 1, 1),
+            DedupVerdict::Decided(Decision::Late)
         );
-        assert_eq!(judge(&mut dedup, 1, 6, 6), Verdict::Fresh);
+        // One entry may hold numbers with a gap between them, where the proposer gave up meanwhile.
+        assert_eq!(check(&mut dedup, 1, 3, 2), DedupVerdict::Fresh);
+        assert_eq!(
+            check(&mut dedup, 1, 6, 3),
+            DedupVerdict::Decided(Decision::Early)
+        );
+        assert_eq!(check(&mut dedup, 1, 6, 6), DedupVerdict::Fresh);
         dedup
             .record(
                 NODE,
                 5,
-                vec![(3, Outcome::Done), (6, Outcome::Done)],
+                vec![(3, CommandOutcome::Done), (6, CommandOutcome::Done)],
                 &mut Vec::new(),
             )
             .unwrap();
-        assert_eq!(judge(&mut dedup, 1, 6, 6), done(5));
+        assert_eq!(check(&mut dedup, 1, 6, 6), done(5));
         assert_eq!(
-            judge(&mut dedup, 1, 7 + WINDOW, 7),
-            Verdict::Decided(Decision::Early)
+            check(&mut dedup, 1, 7 + WINDOW, 7),
+            DedupVerdict::Decided(Decision::Early)
         );
     }
 
     #[test]
-    fn an_unnumbered_proposal_is_always_fresh_and_leaves_no_trace() {
+    fn unnumbered_proposal_is_always_fresh_and_not_stored() {
         let mut dedup = Dedup::default();
         let mut changes = Vec::new();
-        assert_eq!(judge(&mut dedup, 3, 1, 1), Verdict::Fresh);
+        assert_eq!(check(&mut dedup, 3, 1, 1), DedupVerdict::Fresh);
         dedup
-            .record(NODE, 4, vec![(1, Outcome::Done)], &mut Vec::new())
+            .record(NODE, 4, vec![(1, CommandOutcome::Done)], &mut Vec::new())
             .unwrap();
         for incarnation in [1, 3] {
             assert_eq!(
-                dedup.judge(NODE, Incarnation(incarnation), 0, 0, &mut changes),
-                Verdict::Fresh
+                dedup.check(NODE, Incarnation(incarnation), 0, 0, &mut changes),
+                DedupVerdict::Fresh
             );
             dedup
-                .record(NODE, 5, vec![(0, Outcome::Retry)], &mut changes)
+                .record(NODE, 5, vec![(0, CommandOutcome::Retry)], &mut changes)
                 .unwrap();
         }
         assert_eq!(changes, vec![]);
-        assert_eq!(judge(&mut dedup, 3, 1, 1), done(4));
+        assert_eq!(check(&mut dedup, 3, 1, 1), done(4));
     }
 
     #[test]
-    fn a_new_start_counts_anew_and_the_old_one_is_refused() {
+    fn new_incarnation_resets_sequence_and_rejects_old_one() {
         let mut dedup = Dedup::default();
         let mut changes = Vec::new();
-        assert_eq!(judge(&mut dedup, 1, 1, 1), Verdict::Fresh);
+        assert_eq!(check(&mut dedup, 1, 1, 1), DedupVerdict::Fresh);
         dedup
-            .record(NODE, 4, vec![(1, Outcome::Done)], &mut changes)
+            .record(NODE, 4, vec![(1, CommandOutcome::Done)], &mut changes)
             .unwrap();
         changes.clear();
         assert_eq!(
-            dedup.judge(NODE, Incarnation(2), 1, 1, &mut changes),
-            Verdict::Fresh
+            dedup.check(NODE, Incarnation(2), 1, 1, &mut changes),
+            DedupVerdict::Fresh
         );
-        assert_eq!(changes, vec![(answers_key(NODE, 1), None)]);
-        assert_eq!(judge(&mut dedup, 1, 2, 1), Verdict::Decided(Decision::Late));
+        assert_eq!(changes, vec![(results_key(NODE, 1), None)]);
+        assert_eq!(
+            check(&mut dedup, 1, 2, 1),
+            DedupVerdict::Decided(Decision::Late)
+        );
     }
 
     #[test]
-    fn what_is_stored_is_what_is_known() {
+    fn restored_state_equals_in_memory_state() {
         let mut dedup = Dedup::default();
         let mut stored = BTreeMap::new();
         for round in 0..50u64 {
             let mut changes = Vec::new();
-            let answered_below = if round > 10 { round * 2 - 10 } else { 1 };
+            let completed_below = if round > 10 { round * 2 - 10 } else { 1 };
             for sequence in [round * 2 + 1, round * 2 + 2] {
                 assert_eq!(
-                    dedup.judge(NODE, Incarnation(1), sequence, answered_below, &mut changes),
-                    Verdict::Fresh
+                    dedup.check(
+                        NODE,
+                        Incarnation(1),
+                        sequence,
+                        completed_below,
+                        &mut changes
+                    ),
+                    DedupVerdict::Fresh
                 );
             }
             dedup
@@ -384,8 +401,8 @@ mod tests {
                     NODE,
                     100 + round,
                     vec![
-                        (round * 2 + 1, Outcome::Done),
-                        (round * 2 + 2, Outcome::Retry),
+                        (round * 2 + 1, CommandOutcome::Done),
+                        (round * 2 + 2, CommandOutcome::Retry),
                     ],
                     &mut changes,
                 )
@@ -403,7 +420,7 @@ mod tests {
             restored.restore(key, value).unwrap();
         }
         assert_eq!(format!("{restored:?}"), format!("{dedup:?}"));
-        assert_eq!(judge(&mut restored, 1, 99, 1), done(149));
-        assert_eq!(judge(&mut restored, 1, 101, 1), Verdict::Fresh);
+        assert_eq!(check(&mut restored, 1, 99, 1), done(149));
+        assert_eq!(check(&mut restored, 1, 101, 1), DedupVerdict::Fresh);
     }
 }

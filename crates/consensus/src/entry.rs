@@ -13,7 +13,7 @@ use bytes::Bytes;
 use openraft::entry::RaftEntry;
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_model::{Command, Incarnation, Level, NodeId, Outcome};
+use warren_model::{Command, CommandOutcome, FeatureLevel, Incarnation, NodeId};
 
 use crate::raft::{
     Entry, EntryPayload, LeaderId, LogId, Member, Membership, Payload, StoredMembership, Vote,
@@ -50,7 +50,7 @@ impl Malformed {
 
 /// The contents of one entry of proposals.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Batch {
+pub(crate) struct ProposalBatch {
     pub(crate) proposals: Vec<Proposal>,
 }
 
@@ -64,13 +64,13 @@ pub(crate) struct Proposal {
     /// Counted from 1 within the incarnation, in the order of proposing; 0 for one that is never proposed again.
     pub(crate) sequence: u64,
     /// All below this are answered or given up: none of them will be asked about again.
-    pub(crate) answered_below: u64,
+    pub(crate) completed_below: u64,
     pub(crate) command: Command,
 }
 
 /// The results of applying an entry: one for each of its proposals, none for other entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Applied {
+pub(crate) struct EntryResults {
     pub(crate) results: Vec<Decision>,
 }
 
@@ -81,7 +81,7 @@ pub(crate) enum Decision {
     Done {
         /// The log index at which it was applied.
         index: u64,
-        outcome: Outcome,
+        outcome: CommandOutcome,
     },
     /// An earlier one of the same proposer is missing: propose all anew, in order.
     Early,
@@ -89,45 +89,52 @@ pub(crate) enum Decision {
     Late,
 }
 
-impl Batch {
+impl ProposalBatch {
     pub(crate) fn encode(&self) -> Result<Payload, Malformed> {
-        let level = newest(&self.proposals);
+        let level = required_level(&self.proposals);
         let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, vec![level.0])
             .map_err(|e| Malformed::new("batch", e))?;
         Ok(Payload::new(bytes.into()))
     }
 
     /// Reads one of any level up to `known`.
-    pub(crate) fn decode(payload: &Payload, known: Level) -> Result<Self, Malformed> {
-        let archive = of_level(payload.bytes(), known, "batch")?;
+    pub(crate) fn decode(payload: &Payload, max_level: FeatureLevel) -> Result<Self, Malformed> {
+        let archive = strip_level(payload.bytes(), max_level, "batch")?;
         rkyv::from_bytes::<Self, rancor::Error>(archive).map_err(|e| Malformed::new("batch", e))
     }
 }
 
 /// The level that it takes to read these.
-pub(crate) fn newest(proposals: &[Proposal]) -> Level {
+pub(crate) fn required_level(proposals: &[Proposal]) -> FeatureLevel {
     let levels = proposals.iter().map(|proposal| proposal.command.level());
-    levels.max().unwrap_or(Level::FIRST)
+    levels.max().unwrap_or(FeatureLevel::FIRST)
 }
 
 /// Takes a level byte off, refusing what is beyond `known`.
-pub(crate) fn of_level<'a>(
+pub(crate) fn strip_level<'a>(
     bytes: &'a [u8],
-    known: Level,
+    max_level: FeatureLevel,
     what: &'static str,
 ) -> Result<&'a [u8], Malformed> {
     match bytes.split_first() {
-        Some((level, rest)) if (Level::FIRST..=known).contains(&Level(*level)) => Ok(rest),
+        Some((level, rest))
+            if (FeatureLevel::FIRST..=max_level).contains(&FeatureLevel(*level)) =>
+        {
+            Ok(rest)
+        }
         Some((level, _)) => Err(Malformed::new(
             what,
-            format!("level {level}, this release knows {known}; run the newer release"),
+            format!("level {level}, this release knows {max_level}; run the newer release"),
         )),
         None => Err(Malformed::new(what, "empty")),
     }
 }
 
 /// Takes a version byte off, refusing any but ours.
-pub(crate) fn versioned<'a>(bytes: &'a [u8], what: &'static str) -> Result<&'a [u8], Malformed> {
+pub(crate) fn strip_version<'a>(
+    bytes: &'a [u8],
+    what: &'static str,
+) -> Result<&'a [u8], Malformed> {
     match bytes.split_first() {
         Some((&VERSION, rest)) => Ok(rest),
         Some((version, _)) => Err(Malformed::new(
@@ -312,7 +319,7 @@ pub(crate) fn decode_entry(index: u64, bytes: &Bytes) -> Result<Entry, Malformed
     let log_id = decode_log_id(index, bytes)?;
     let payload = match bytes[1] {
         BLANK => EntryPayload::Blank,
-        PROPOSALS => EntryPayload::Normal(Payload::of_stored(bytes.clone(), HEADER_BYTES)),
+        PROPOSALS => EntryPayload::Normal(Payload::from_stored(bytes.clone(), HEADER_BYTES)),
         MEMBERSHIP => {
             let record =
                 rkyv::from_bytes::<MembershipRecord, rancor::Error>(&bytes[HEADER_BYTES..])
@@ -331,7 +338,7 @@ pub(crate) fn decode_entry(index: u64, bytes: &Bytes) -> Result<Entry, Malformed
 
 /// The log id of a stored entry, without looking at its payload.
 pub(crate) fn decode_log_id(index: u64, bytes: &[u8]) -> Result<LogId, Malformed> {
-    let rest = versioned(bytes, "log entry")?;
+    let rest = strip_version(bytes, "log entry")?;
     let Some((_, rest)) = rest.split_first() else {
         return Err(Malformed::new(
             "log entry",
@@ -364,19 +371,19 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    fn batch() -> Batch {
+    fn batch() -> ProposalBatch {
         let proposal = |sequence, command| Proposal {
             node: NodeId(7),
             incarnation: Incarnation(2),
             sequence,
-            answered_below: 3,
+            completed_below: 3,
             command,
         };
-        Batch {
+        ProposalBatch {
             proposals: vec![
                 proposal(
                     4,
-                    Command::FoundCluster {
+                    Command::BootstrapCluster {
                         cluster: 9,
                         shards: 3,
                     },
@@ -397,10 +404,13 @@ mod tests {
     }
 
     #[test]
-    fn golden_batch_never_changes() {
+    fn batch_encoding_matches_golden_bytes() {
         let bytes = batch().encode().unwrap();
         assert_eq!(hex(bytes.bytes()), GOLDEN_BATCH);
-        assert_eq!(Batch::decode(&bytes, Level::NEWEST).unwrap(), batch());
+        assert_eq!(
+            ProposalBatch::decode(&bytes, FeatureLevel::NEWEST).unwrap(),
+            batch()
+        );
     }
 
     const GOLDEN_BATCH: &str = concat!(
@@ -413,7 +423,7 @@ mod tests {
     );
 
     #[test]
-    fn golden_entry_never_changes() {
+    fn entry_encoding_matches_golden_bytes() {
         let entry = Entry::new(
             id(3, 5, 8),
             EntryPayload::Normal(Payload::new(Bytes::from_static(b"hare"))),
@@ -436,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_entry_reads_back() {
+    fn every_entry_kind_round_trips() {
         let members: BTreeMap<_, _> = [
             (
                 NodeId(1),
@@ -465,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_bytes_are_refused() {
+    fn corrupt_entries_are_rejected() {
         let entry = encode_entry(&Entry::new(id(1, 2, 3), EntryPayload::Blank)).unwrap();
         for cut in 0..entry.len() {
             assert!(
@@ -480,15 +490,20 @@ mod tests {
         }
         // A batch's length and checksum are the log store's; whatever it holds, reading it must not panic.
         let good = batch().encode().unwrap().into_bytes();
-        assert!(Batch::decode(&Payload::new(good.slice(..8)), Level::NEWEST).is_err());
+        assert!(
+            ProposalBatch::decode(&Payload::new(good.slice(..8)), FeatureLevel::NEWEST).is_err()
+        );
         for at in 0..good.len() {
-            drop(Batch::decode(
+            drop(ProposalBatch::decode(
                 &Payload::new(good.slice(..at)),
-                Level::NEWEST,
+                FeatureLevel::NEWEST,
             ));
             let mut bad = good.to_vec();
             bad[at] ^= 0x81;
-            drop(Batch::decode(&Payload::new(bad.into()), Level::NEWEST));
+            drop(ProposalBatch::decode(
+                &Payload::new(bad.into()),
+                FeatureLevel::NEWEST,
+            ));
         }
     }
 

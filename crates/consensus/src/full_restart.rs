@@ -10,84 +10,85 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use warren_model::{Incarnation, Level, NodeId};
+use warren_model::{FeatureLevel, Incarnation, NodeId};
 
-use crate::metadata::{Core, DUTIES};
+use crate::metadata::{DUTIES, MetadataCore};
 use crate::wire::{Reply, Request};
 
 /// How long a node that may not come up yet waits before it asks again.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Core {
+impl MetadataCore {
     /// Whether this node, which the table does not show as up, may come up now. Asks the leader if need be, and takes its time if not.
-    pub(crate) async fn may_come_up(&self) -> bool {
-        if self.machine.table().read().level() < Level::CONTINUITY {
+    pub(crate) async fn may_propose_node_up(&self) -> bool {
+        if self.machine.table().read().level() < FeatureLevel::CONTINUITY {
             // The leader may be of a release that does not know the question.
             return true;
         }
         // Only the leader is sure to have all of the table.
         let leader = *self.leader.borrow();
-        let may = match leader {
+        let allowed = match leader {
             None => false,
-            Some(leader) if leader == self.me() => self.may_let_come_up(self.me()),
+            Some(leader) if leader == self.me() => self.is_continuity_known(self.me()),
             Some(leader) => {
-                let reply = self.ask(leader, &Request::ComeUp, self.config.lease / 2);
+                let reply = self.send_request(leader, &Request::NodeUpCheck, self.config.lease / 2);
                 matches!(reply.await, Some(Reply::Done))
             }
         };
-        if !may {
+        if !allowed {
             tracing::debug!(node = %self.config.name, "waits until it is known whether any node has been up all the time");
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        may
+        allowed
     }
 
     /// Whether this node leads and knows if any other node than this one, which is about to come up, has been up all the time.
-    pub(crate) fn may_let_come_up(&self, node: NodeId) -> bool {
-        if self.ledger.with(|ledger| ledger.leading()).is_none() {
+    pub(crate) fn is_continuity_known(&self, node: NodeId) -> bool {
+        if self.lease_table.with(|ledger| ledger.leading()).is_none() {
             return false;
         }
         let now = Instant::now();
         let table = self.machine.table().read();
         let mut others = table
             .nodes()
-            .filter(|known| known.up && known.id != node)
+            .filter(|record| record.up && record.id != node)
             .peekable();
         let known = others.peek().is_none()
             || !table.has_replicated_transients()
-            || others.any(|known| {
-                self.runs(known.id).is_some_and(|(incarnation, at)| {
-                    incarnation <= known.incarnation
-                        && now.saturating_duration_since(at) < self.config.lease
-                })
+            || others.any(|record| {
+                self.last_seen_incarnation(record.id)
+                    .is_some_and(|(incarnation, at)| {
+                        incarnation <= record.incarnation
+                            && now.saturating_duration_since(at) < self.config.lease
+                    })
             });
         if !known {
-            self.in_doubt.store(true, Ordering::Release);
-            self.kicks[DUTIES].notify_one();
+            self.continuity_in_doubt.store(true, Ordering::Release);
+            self.wakeups[DUTIES].notify_one();
         }
         known
     }
 
     /// If somebody waits for it: nodes that are up in the table under an incarnation that has ended, since their process has begun anew.
-    pub(crate) fn begun_anew(&self) -> Vec<(NodeId, Incarnation)> {
-        if !self.in_doubt.swap(false, Ordering::AcqRel) {
+    pub(crate) fn restarted_nodes(&self) -> Vec<(NodeId, Incarnation)> {
+        if !self.continuity_in_doubt.swap(false, Ordering::AcqRel) {
             return Vec::new();
         }
         let table = self.machine.table().read();
-        let up = table.nodes().filter(|known| known.up);
-        up.filter(|known| {
-            self.runs(known.id)
-                .is_some_and(|(incarnation, _)| incarnation > known.incarnation)
+        let up = table.nodes().filter(|record| record.up);
+        up.filter(|record| {
+            self.last_seen_incarnation(record.id)
+                .is_some_and(|(incarnation, _)| incarnation > record.incarnation)
         })
-        .map(|known| (known.id, known.incarnation))
+        .map(|record| (record.id, record.incarnation))
         .collect()
     }
 
     /// The start of its process that the leader has heard of from a node, and when. An incarnation that was renewed since is a later one.
-    fn runs(&self, node: NodeId) -> Option<(Incarnation, Instant)> {
+    fn last_seen_incarnation(&self, node: NodeId) -> Option<(Incarnation, Instant)> {
         if node == self.me() {
             return Some((self.config.incarnation, Instant::now()));
         }
-        self.ledger.with(|ledger| ledger.heard(node))
+        self.lease_table.with(|ledger| ledger.last_report(node))
     }
 }

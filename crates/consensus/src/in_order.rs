@@ -18,7 +18,7 @@ use tokio::task::coop::unconstrained;
 
 /// Polls a future for the first time, whatever the task has done before. If it is pending, there is
 /// something to wait for, and somebody must.
-pub(crate) fn begin<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
+pub(crate) fn poll_first<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
     let context = &mut Context::from_waker(Waker::noop());
     if warren_model::planted!(BudgetCounted) {
         return pin!(future).poll(context);
@@ -29,12 +29,12 @@ pub(crate) fn begin<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
 /// A line of calls, each of which begins when the one before it is done: within [`Self::call`], as
 /// long as none has to wait.
 #[derive(Default)]
-pub(crate) struct Line {
+pub(crate) struct CallQueue {
     /// Calls behind the one that a task waits for; none if no task does.
     waiting: Mutex<Option<VecDeque<BoxFuture<'static, ()>>>>,
 }
 
-impl Line {
+impl CallQueue {
     /// Does a call at once, and says what came of it; or leaves it to what is given to `spawn`, now
     /// or earlier. The call must not make another on this line.
     pub(crate) fn call<T: 'static>(
@@ -48,14 +48,14 @@ impl Line {
             return Poll::Pending;
         }
         let mut call = Box::pin(call);
-        let done = begin(&mut call);
+        let done = poll_first(&mut call);
         if done.is_pending() {
             *waiting = Some(VecDeque::new());
             drop(waiting);
-            let line = Arc::clone(self);
+            let queue = Arc::clone(self);
             spawn(Box::pin(async move {
                 drop(call.await);
-                while let Some(next) = line.next() {
+                while let Some(next) = queue.next() {
                     next.await;
                 }
             }));
@@ -89,22 +89,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_task_that_should_give_way_begins_calls_all_the_same() {
+    async fn first_poll_ignores_exhausted_budget() {
         let (sender, mut received) = mpsc::channel(1);
         use_up_budget().await;
-        assert!(begin(&mut Box::pin(sender.send(1))).is_ready());
+        assert!(poll_first(&mut Box::pin(sender.send(1))).is_ready());
         assert_eq!(received.try_recv(), Ok(1));
     }
 
     /// A call that comes when there is room again stays behind those that have waited for it.
     #[tokio::test]
-    async fn calls_keep_their_order_when_some_must_wait() {
+    async fn queued_calls_keep_order() {
         let (sender, mut received) = mpsc::channel(2);
-        let line = Arc::new(Line::default());
+        let queue = Arc::new(CallQueue::default());
         let call = |number: u32| {
             let sender = sender.clone();
             let send = async move { sender.send(number).await.unwrap() };
-            line.call(send, |rest| drop(tokio::spawn(rest)))
+            queue.call(send, |rest| drop(tokio::spawn(rest)))
         };
         let done = [0, 1, 2].map(|number| call(number).is_ready());
         assert_eq!(done, [true, true, false]);
@@ -113,7 +113,7 @@ mod tests {
         assert!(call(3).is_pending());
         assert_eq!(received.recv().await, Some(2));
         assert_eq!(received.recv().await, Some(3));
-        while line.waiting.lock().is_some() {
+        while queue.waiting.lock().is_some() {
             tokio::task::yield_now().await;
         }
         assert!(call(4).is_ready());

@@ -1,7 +1,7 @@
 //! The leader's handling of proposals: one entry for all that wait, and answers when every lease
 //! holder has applied it.
 //!
-//! Flow: [`Desk::submit`] takes batches of proposals in the order of their arrival. A few entries are under way at once; what
+//! Flow: [`ProposalBatcher::submit`] takes batches of proposals in the order of their arrival. A few entries are under way at once; what
 //! arrives meanwhile becomes one entry when one of them is done, so that a burst costs one sync. When an entry is applied
 //! here, its answers go into the ledger, which holds them until nobody can route by a table that lacks the entry.
 //! All of this happens within the calls that cause it: no task stands between a proposal and openraft.
@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::entry::{Batch, Decision, Proposal};
-use crate::ledger::Ledger;
-use crate::raft::{LeaderId, Payload, Then, WriteResult};
+use crate::entry::{Decision, Proposal, ProposalBatch};
+use crate::ledger::LeaseTable;
+use crate::raft::{CallbackResponder, LeaderId, Payload, WriteResult};
 
 /// Entries under way at once. More would make smaller ones: what waits meanwhile goes into the next.
 const ENTRIES_MAX: usize = 3;
@@ -23,18 +23,18 @@ const ENTRIES_MAX: usize = 3;
 const PROPOSALS_MAX: usize = 8192;
 
 /// Gives the answer to a batch, or says that this node does not lead.
-pub(crate) type Respond = Box<dyn FnOnce(Option<Vec<Decision>>) + Send>;
+pub(crate) type DecisionCallback = Box<dyn FnOnce(Option<Vec<Decision>>) + Send>;
 
 /// A batch of one proposing node.
-struct Job {
+struct Submission {
     proposals: Vec<Proposal>,
-    respond: Respond,
+    respond: DecisionCallback,
 }
 
 /// An entry's answers, on hold.
-pub(crate) struct Deferred(Vec<(Respond, Vec<Decision>)>);
+pub(crate) struct DeferredResults(Vec<(DecisionCallback, Vec<Decision>)>);
 
-impl Deferred {
+impl DeferredResults {
     /// The entry is applied wherever it must be.
     pub(crate) fn release(self) {
         for (respond, results) in self.0 {
@@ -43,14 +43,14 @@ impl Deferred {
     }
 
     /// This node leads no more: the proposers must ask its successor.
-    pub(crate) fn disown(self) {
+    pub(crate) fn abort(self) {
         for (respond, _) in self.0 {
             respond(None);
         }
     }
 }
 
-impl std::fmt::Debug for Deferred {
+impl std::fmt::Debug for DeferredResults {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} answers", self.0.len())
     }
@@ -58,45 +58,51 @@ impl std::fmt::Debug for Deferred {
 
 /// The ledger with what waits for its leases to run out.
 #[derive(Debug)]
-pub(crate) struct SharedLedger {
-    ledger: Mutex<Ledger<Deferred>>,
+pub(crate) struct SharedLeaseTable {
+    lease_table: Mutex<LeaseTable<DeferredResults>>,
     /// Woken when the next expiry may have moved.
     wake: Notify,
 }
 
-impl SharedLedger {
-    pub(crate) fn new(ledger: Ledger<Deferred>) -> Self {
+impl SharedLeaseTable {
+    pub(crate) fn new(lease_table: LeaseTable<DeferredResults>) -> Self {
         Self {
-            ledger: Mutex::new(ledger),
+            lease_table: Mutex::new(lease_table),
             wake: Notify::new(),
         }
     }
 
     /// Uses the ledger, and releases the answers that `act` returns after unlocking it.
-    pub(crate) fn answer_due(&self, act: impl FnOnce(&mut Ledger<Deferred>) -> Vec<Deferred>) {
-        let due = act(&mut self.ledger.lock());
+    pub(crate) fn release_with(
+        &self,
+        act: impl FnOnce(&mut LeaseTable<DeferredResults>) -> Vec<DeferredResults>,
+    ) {
+        let due = act(&mut self.lease_table.lock());
         for deferred in due {
             deferred.release();
         }
     }
 
     /// Uses the ledger, and disowns the answers that `act` returns after unlocking it.
-    pub(crate) fn disown(&self, act: impl FnOnce(&mut Ledger<Deferred>) -> Vec<Deferred>) {
-        let disowned = act(&mut self.ledger.lock());
-        for deferred in disowned {
-            deferred.disown();
+    pub(crate) fn abort_with(
+        &self,
+        act: impl FnOnce(&mut LeaseTable<DeferredResults>) -> Vec<DeferredResults>,
+    ) {
+        let aborted = act(&mut self.lease_table.lock());
+        for deferred in aborted {
+            deferred.abort();
         }
     }
 
     /// Uses the ledger.
-    pub(crate) fn with<R>(&self, act: impl FnOnce(&mut Ledger<Deferred>) -> R) -> R {
-        act(&mut self.ledger.lock())
+    pub(crate) fn with<R>(&self, act: impl FnOnce(&mut LeaseTable<DeferredResults>) -> R) -> R {
+        act(&mut self.lease_table.lock())
     }
 
     /// Holds an entry's answers.
-    fn defer(&self, leader: LeaderId, index: u64, deferred: Deferred) {
+    fn defer(&self, leader: LeaderId, index: u64, deferred: DeferredResults) {
         let result = self
-            .ledger
+            .lease_table
             .lock()
             .wait(leader, index, deferred, Instant::now());
         match result {
@@ -107,15 +113,15 @@ impl SharedLedger {
                     deferred.release();
                 }
             }
-            Err(deferred) => deferred.disown(),
+            Err(deferred) => deferred.abort(),
         }
     }
 
     /// Releases answers as leases run out. Never ends.
     pub(crate) async fn run(&self) {
         loop {
-            self.answer_due(|ledger| ledger.expire(Instant::now()));
-            let next = self.with(|ledger| ledger.next_expiry(Instant::now()));
+            self.release_with(|lease_table| lease_table.expire(Instant::now()));
+            let next = self.with(|lease_table| lease_table.next_expiry(Instant::now()));
             match next {
                 Some(at) => tokio::select! {
                     () = tokio::time::sleep_until(at) => {}
@@ -128,51 +134,58 @@ impl SharedLedger {
 }
 
 /// Where proposals arrive at the leader.
-pub(crate) struct Desk {
-    ledger: Arc<SharedLedger>,
+pub(crate) struct ProposalBatcher {
+    lease_table: Arc<SharedLeaseTable>,
     /// The same desk, for the entries under way.
-    this: Weak<Desk>,
-    line: Mutex<Line>,
+    this: Weak<ProposalBatcher>,
+    queue: Mutex<SubmissionQueue>,
     /// Held by whoever gives entries to openraft.
     writing: Mutex<()>,
     /// Set once openraft is built.
-    writer: OnceLock<Writer>,
+    writer: OnceLock<EntryWriter>,
 }
 
 /// How an entry is given to openraft.
-type Writer = Box<dyn Fn(Payload, LeaderId, Then<WriteResult>) + Send + Sync>;
+type EntryWriter = Box<dyn Fn(Payload, LeaderId, CallbackResponder<WriteResult>) + Send + Sync>;
 
 #[derive(Default)]
-struct Line {
-    jobs: VecDeque<Job>,
+struct SubmissionQueue {
+    submissions: VecDeque<Submission>,
     /// Entries that are not applied yet.
-    under_way: usize,
+    in_flight: usize,
 }
 
-impl Desk {
-    pub(crate) fn new(ledger: Arc<SharedLedger>) -> Arc<Self> {
+impl ProposalBatcher {
+    pub(crate) fn new(lease_table: Arc<SharedLeaseTable>) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
-            ledger,
+            lease_table,
             this: Weak::clone(this),
-            line: Mutex::default(),
+            queue: Mutex::default(),
             writing: Mutex::default(),
             writer: OnceLock::new(),
         })
     }
 
     /// Says how entries are given to openraft: within the call, so that they keep their order.
-    pub(crate) fn write_with(&self, writer: Writer) {
+    pub(crate) fn set_writer(&self, writer: EntryWriter) {
         // Called once, when the part is built.
         drop(self.writer.set(writer));
     }
 
     /// Takes a batch in. It becomes an entry at once, or part of the next one if enough are under way.
-    pub(crate) fn submit(&self, proposals: Vec<Proposal>, respond: Respond) {
-        if self.ledger.with(|ledger| ledger.leading()).is_none() {
+    pub(crate) fn submit(&self, proposals: Vec<Proposal>, respond: DecisionCallback) {
+        if self
+            .lease_table
+            .with(|lease_table| lease_table.leading())
+            .is_none()
+        {
             return respond(None);
         }
         // Not bounded here: every proposer bounds what it has open.
-        self.line.lock().jobs.push_back(Job { proposals, respond });
+        self.queue
+            .lock()
+            .submissions
+            .push_back(Submission { proposals, respond });
         self.write_waiting();
     }
 
@@ -185,94 +198,96 @@ impl Desk {
             };
             loop {
                 // The line must not be locked while writing: an entry that fails at once counts itself out.
-                let next = self.line.lock().next_entry();
-                let Some((batch, responds)) = next else { break };
-                self.write(batch, responds);
+                let next = self.queue.lock().next_entry();
+                let Some((batch, callbacks)) = next else {
+                    break;
+                };
+                self.write(batch, callbacks);
             }
             drop(writing);
             // A caller that came in vain before this lock was given back has left its work in the
             // line.
-            if !self.line.lock().has_work() {
+            if !self.queue.lock().has_work() {
                 return;
             }
         }
     }
 
-    fn write(&self, batch: Batch, responds: Vec<(Respond, usize)>) {
-        let under_way = UnderWay(Weak::clone(&self.this));
+    fn write(&self, batch: ProposalBatch, callbacks: Vec<(DecisionCallback, usize)>) {
+        let in_flight = InFlightEntry(Weak::clone(&self.this));
         let (leader, payload, writer) = (
-            self.ledger.with(|ledger| ledger.leading()),
+            self.lease_table.with(|lease_table| lease_table.leading()),
             batch.encode(),
             self.writer.get(),
         );
         let (Some(leader), Ok(payload), Some(writer)) = (leader, payload, writer) else {
-            return responds.into_iter().for_each(|(respond, _)| respond(None));
+            return callbacks.into_iter().for_each(|(respond, _)| respond(None));
         };
-        let ledger = Arc::clone(&self.ledger);
-        let then = Then::new(move |result: WriteResult| {
-            drop(under_way);
-            answer(&ledger, leader, responds, result);
+        let lease_table = Arc::clone(&self.lease_table);
+        let callback = CallbackResponder::new(move |result: WriteResult| {
+            drop(in_flight);
+            handle_write_result(&lease_table, leader, callbacks, result);
         });
-        writer(payload, leader, then);
+        writer(payload, leader, callback);
     }
 }
 
-impl Line {
+impl SubmissionQueue {
     fn has_work(&self) -> bool {
-        self.under_way < ENTRIES_MAX && !self.jobs.is_empty()
+        self.in_flight < ENTRIES_MAX && !self.submissions.is_empty()
     }
 
     /// Takes everything that waits, as far as it fits in an entry, and counts the entry as under way.
-    fn next_entry(&mut self) -> Option<(Batch, Vec<(Respond, usize)>)> {
+    fn next_entry(&mut self) -> Option<(ProposalBatch, Vec<(DecisionCallback, usize)>)> {
         if !self.has_work() {
             return None;
         }
-        self.under_way += 1;
-        let mut batch = Batch {
+        self.in_flight += 1;
+        let mut batch = ProposalBatch {
             proposals: Vec::new(),
         };
-        let mut responds = Vec::new();
+        let mut callbacks = Vec::new();
         while batch.proposals.len() < PROPOSALS_MAX
-            && let Some(Job { proposals, respond }) = self.jobs.pop_front()
+            && let Some(Submission { proposals, respond }) = self.submissions.pop_front()
         {
-            responds.push((respond, proposals.len()));
+            callbacks.push((respond, proposals.len()));
             batch.proposals.extend(proposals);
         }
-        Some((batch, responds))
+        Some((batch, callbacks))
     }
 }
 
 /// An entry under way; dropped when it is applied or has failed.
-struct UnderWay(Weak<Desk>);
+struct InFlightEntry(Weak<ProposalBatcher>);
 
-impl Drop for UnderWay {
+impl Drop for InFlightEntry {
     fn drop(&mut self) {
-        if let Some(desk) = self.0.upgrade() {
-            desk.line.lock().under_way -= 1;
-            desk.write_waiting();
+        if let Some(batcher) = self.0.upgrade() {
+            batcher.queue.lock().in_flight -= 1;
+            batcher.write_waiting();
         }
     }
 }
 
 /// An entry was applied, or was not appended at all.
-fn answer(
-    ledger: &SharedLedger,
+fn handle_write_result(
+    lease_table: &SharedLeaseTable,
     leader: LeaderId,
-    responds: Vec<(Respond, usize)>,
+    callbacks: Vec<(DecisionCallback, usize)>,
     result: WriteResult,
 ) {
     let response = match result {
         Ok(response) => response,
         Err(error) => {
             tracing::debug!(%error, "proposals were not appended; their proposers will ask again");
-            return responds.into_iter().for_each(|(respond, _)| respond(None));
+            return callbacks.into_iter().for_each(|(respond, _)| respond(None));
         }
     };
     let index = response.log_id.index;
     let mut results = response.data.results.into_iter();
-    let deferred = responds
+    let deferred = callbacks
         .into_iter()
         .map(|(respond, count)| (respond, results.by_ref().take(count).collect()))
         .collect();
-    ledger.defer(leader, index, Deferred(deferred));
+    lease_table.defer(leader, index, DeferredResults(deferred));
 }

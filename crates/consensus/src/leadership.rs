@@ -15,62 +15,66 @@ use warren_transport::{Frame, RequestError, TrafficClass};
 
 use crate::entry::Proposal;
 use crate::in_order;
-use crate::metadata::{BOOTSTRAP, Core};
-use crate::proposer::{Failed, Landing};
+use crate::metadata::{BOOTSTRAP, MetadataCore};
+use crate::proposer::{BatchError, BatchResult};
 use crate::raft::LeaderId;
 use crate::wire::{LeaderHint, Reply, Request};
 
 /// The shortest time between two looks at openraft's metrics, which change with every entry.
-const METRICS_STEP: Duration = Duration::from_millis(2);
+const METRICS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-impl Core {
+impl MetadataCore {
     /// Tells the ledger of elections of this node and the others of who leads. Never ends.
-    pub(crate) async fn follow_leadership(self: Arc<Self>) {
+    pub(crate) async fn watch_leadership(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         loop {
             let (elected, leader) = {
-                let now = metrics.borrow_watched();
-                let mine = now.vote.committed && now.vote.leader_id.node_id == self.me();
+                let latest = metrics.borrow_watched();
+                let mine = latest.vote.committed && latest.vote.leader_id.node_id == self.me();
                 (
-                    (now.state == ServerState::Leader && mine).then_some(now.vote.leader_id),
-                    now.current_leader,
+                    (latest.state == ServerState::Leader && mine).then_some(latest.vote.leader_id),
+                    latest.current_leader,
                 )
             };
-            if self.ledger.with(|ledger| ledger.elected()) != elected {
+            if self.lease_table.with(|lease_table| lease_table.elected()) != elected {
                 match elected {
                     Some(leader) => self.begin_leading(leader),
-                    None => self.ledger.disown(|ledger| ledger.resign()),
+                    None => self
+                        .lease_table
+                        .abort_with(|lease_table| lease_table.resign()),
                 }
             }
             // As long as this node is not ready to lead, nobody should ask it to.
             let leader = leader.filter(|leader| *leader != self.me() || elected.is_some());
-            let changed = self.leader.send_if_modified(|known| {
-                let changed = *known != leader;
-                *known = leader;
+            let changed = self.leader.send_if_modified(|current| {
+                let changed = *current != leader;
+                *current = leader;
                 changed
             });
             if changed {
                 tracing::info!(node = %self.config.name, ?leader, "metadata leader changed");
-                self.kick_all();
+                self.wake_all_tasks();
             }
             if metrics.changed().await.is_err() {
                 // openraft has stopped.
-                self.ledger.disown(|ledger| ledger.resign());
+                self.lease_table
+                    .abort_with(|lease_table| lease_table.resign());
                 self.leader.send_replace(None);
                 return;
             }
-            tokio::time::sleep(METRICS_STEP).await;
+            tokio::time::sleep(METRICS_POLL_INTERVAL).await;
         }
     }
 
     fn begin_leading(&self, leader: LeaderId) {
         let members: Vec<NodeId> = {
             let metrics = self.raft.metrics();
-            let now = metrics.borrow_watched();
-            let effective = now.membership_config.nodes().map(|(node, _)| *node);
+            let latest = metrics.borrow_watched();
+            let effective = latest.membership_config.nodes().map(|(node, _)| *node);
             effective
                 .chain(
-                    now.committed_membership_config
+                    latest
+                        .committed_membership_config
                         .nodes()
                         .map(|(node, _)| *node),
                 )
@@ -78,18 +82,19 @@ impl Core {
                 .collect()
         };
         // The applied id is read under the ledger's lock: what is applied later, the ledger will be told.
-        self.ledger
-            .disown(|ledger| ledger.lead(leader, members, self.machine.applied(), Instant::now()));
+        self.lease_table.abort_with(|lease_table| {
+            lease_table.lead(leader, members, self.machine.applied(), Instant::now())
+        });
     }
 
     /// When this leader sent what a majority has answered last, if it leads.
     pub(crate) fn quorum_ack(&self) -> Option<Instant> {
         let metrics = self.raft.metrics();
-        let now = metrics.borrow_watched();
-        if now.state != ServerState::Leader {
+        let latest = metrics.borrow_watched();
+        if latest.state != ServerState::Leader {
             return None;
         }
-        let alone = now
+        let alone = latest
             .membership_config
             .voter_ids()
             .all(|voter| voter == self.me());
@@ -98,7 +103,7 @@ impl Core {
         if alone {
             return Some(read);
         }
-        let age = TokioInstant::now() - now.last_quorum_acked?.into_inner();
+        let age = TokioInstant::now() - latest.last_quorum_acked?.into_inner();
         read.checked_sub(age)
     }
 
@@ -118,7 +123,7 @@ impl Core {
             let pause = match leader {
                 None => period,
                 Some(leader) if leader == self.me() => {
-                    self.grant_own();
+                    self.renew_own_lease();
                     self.config.heartbeat / 2
                 }
                 Some(leader) => {
@@ -143,12 +148,14 @@ impl Core {
     }
 
     /// The leader's own lease: as long as the quorum's word, once everything answered before is applied here.
-    pub(crate) fn grant_own(&self) {
-        let answered = self
-            .ledger
-            .with(|ledger| ledger.leading().and_then(|_| ledger.answered()));
-        if let (Some(answered), Some(ack)) = (answered, self.quorum_ack()) {
-            self.lease.grant(ack, ack + self.config.lease, answered);
+    pub(crate) fn renew_own_lease(&self) {
+        let acked_index = self.lease_table.with(|lease_table| {
+            lease_table
+                .leading()
+                .and_then(|_| lease_table.acked_index())
+        });
+        if let (Some(acked_index), Some(ack)) = (acked_index, self.quorum_ack()) {
+            self.lease.grant(ack, ack + self.config.lease, acked_index);
         }
     }
 
@@ -159,29 +166,31 @@ impl Core {
             applied,
         };
         // The lease counts from here: whatever happens on the way makes it shorter.
-        let asked = Instant::now();
-        let reply = self.ask(leader, &request, self.config.lease / 2).await;
-        *self.silent.lock() = reply.is_none().then_some(leader);
+        let requested_at = Instant::now();
+        let reply = self
+            .send_request(leader, &request, self.config.lease / 2)
+            .await;
+        *self.unresponsive_leader.lock() = reply.is_none().then_some(leader);
         match reply {
             Some(Reply::Granted(grant)) => {
                 self.lease.grant(
-                    asked,
-                    asked + Duration::from_nanos(grant.nanos),
+                    requested_at,
+                    requested_at + Duration::from_nanos(grant.nanos),
                     grant.must_apply,
                 );
                 true
             }
             Some(Reply::NotMember) => {
-                self.note_estranged();
+                self.note_not_a_member();
                 false
             }
             // A leader that does not know this node as a member sends nothing that would tell it who leads.
             Some(Reply::NotLeader { leader: Some(hint) })
                 if hint.node != leader && hint.node != self.me() =>
             {
-                let asked = self.ask(hint.node, &request, self.config.lease / 2);
-                if let Some(Reply::NotMember) = asked.await {
-                    self.note_estranged();
+                let hinted_reply = self.send_request(hint.node, &request, self.config.lease / 2);
+                if let Some(Reply::NotMember) = hinted_reply.await {
+                    self.note_not_a_member();
                 }
                 false
             }
@@ -190,9 +199,9 @@ impl Core {
     }
 
     /// The leader does not know this node as a member.
-    fn note_estranged(&self) {
-        self.estranged.store(true, Ordering::Release);
-        self.kicks[BOOTSTRAP].notify_one();
+    fn note_not_a_member(&self) {
+        self.not_a_member.store(true, Ordering::Release);
+        self.wakeups[BOOTSTRAP].notify_one();
     }
 
     /// The index that the leader says must be applied to see everything that is answered.
@@ -200,14 +209,14 @@ impl Core {
         clippy::wildcard_enum_match_arm,
         reason = "a reply that does not fit the request is one error, whichever it is"
     )]
-    pub(crate) async fn read_index(&self, deadline: Duration) -> Option<u64> {
+    pub(crate) async fn read_index(&self, timeout: Duration) -> Option<u64> {
         let leader = (*self.leader.borrow())?;
         if leader == self.me() {
-            self.grant_own();
+            self.renew_own_lease();
             return None;
         }
         match self
-            .ask(leader, &Request::ReadIndex, deadline.min(self.config.lease))
+            .send_request(leader, &Request::ReadIndex, timeout.min(self.config.lease))
             .await?
         {
             Reply::Index(index) => Some(index),
@@ -216,11 +225,11 @@ impl Core {
     }
 
     /// Sends a request on the Control class; none if no reply that can be read comes.
-    pub(crate) async fn ask(
+    pub(crate) async fn send_request(
         &self,
         node: NodeId,
         request: &Request,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Option<Reply> {
         let head = request
             .encode()
@@ -235,7 +244,7 @@ impl Core {
                     head,
                     bulk: Bytes::new(),
                 },
-                deadline,
+                timeout,
             )
             .await
             .ok()?;
@@ -249,32 +258,35 @@ impl Core {
         &self,
         leader: NodeId,
         proposals: Vec<Proposal>,
-        landed: Box<dyn FnOnce(Landing) + Send>,
+        on_result: Box<dyn FnOnce(BatchResult) + Send>,
     ) {
         if leader == self.me() {
-            let leads = self.ledger.with(|ledger| ledger.leading()).is_some();
+            let leads = self
+                .lease_table
+                .with(|lease_table| lease_table.leading())
+                .is_some();
             if !leads || self.has_lost_quorum() {
-                return landed(Err(Failed::NotSent));
+                return on_result(Err(BatchError::NotSent));
             }
-            return self.desk.submit(
+            return self.batcher.submit(
                 proposals,
-                Box::new(move |answer| landed(answer.ok_or(Failed::Unknown))),
+                Box::new(move |decisions| on_result(decisions.ok_or(BatchError::Unknown))),
             );
         }
         // A leader that has died is linked until the transport notices, which may be after this node's lease has run out: what were sent to
         // it would be neither made nor refused.
-        if *self.silent.lock() == Some(leader) {
-            return landed(Err(Failed::NotSent));
+        if *self.unresponsive_leader.lock() == Some(leader) {
+            return on_result(Err(BatchError::NotSent));
         }
         let head = match (Request::Propose { proposals }).encode() {
             Ok(head) => head,
             Err(error) => {
                 tracing::error!(%error, "proposals cannot be encoded");
-                return landed(Err(Failed::NotSent));
+                return on_result(Err(BatchError::NotSent));
             }
         };
         // The leader holds answers back for as long as a silent node may hold a lease.
-        let deadline = self.config.lease * 2 + Duration::from_secs(1);
+        let timeout = self.config.lease * 2 + Duration::from_secs(1);
         let reply = self.wire.request(
             leader,
             TrafficClass::Control,
@@ -282,37 +294,37 @@ impl Core {
                 head,
                 bulk: Bytes::new(),
             },
-            deadline,
+            timeout,
         );
-        let land = async move {
-            landed(match reply.await.map(|reply| Reply::decode(&reply.head)) {
+        let complete = async move {
+            on_result(match reply.await.map(|reply| Reply::decode(&reply.head)) {
                 Ok(Ok(Reply::Proposed { results })) => Ok(results),
                 // It does not lead, or does not any more; or its reply cannot be read.
-                Ok(Ok(_) | Err(_)) => Err(Failed::Unknown),
-                Err(RequestError::Unreachable) => Err(Failed::NotSent),
-                Err(_) => Err(Failed::Unknown),
+                Ok(Ok(_) | Err(_)) => Err(BatchError::Unknown),
+                Err(RequestError::Unreachable) => Err(BatchError::NotSent),
+                Err(_) => Err(BatchError::Unknown),
             });
         };
         // The first poll queues the request.
-        let mut land = Box::pin(land);
-        if in_order::begin(&mut land).is_pending() {
-            drop(self.spawn(land));
+        let mut complete = Box::pin(complete);
+        if in_order::poll_first(&mut complete).is_pending() {
+            drop(self.spawn(complete));
         }
     }
 
     /// The node to ask instead of this one.
     pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
         let leader = (*self.leader.borrow())?;
-        if let Some(known) = self.machine.table().read().node(leader) {
+        if let Some(record) = self.machine.table().read().node(leader) {
             return Some(LeaderHint {
                 node: leader,
-                name: known.name.clone(),
-                address: known.address.clone(),
+                name: record.name.clone(),
+                address: record.address.clone(),
             });
         }
         let metrics = self.raft.metrics();
-        let now = metrics.borrow_watched();
-        let member = now.membership_config.get_node(&leader)?;
+        let latest = metrics.borrow_watched();
+        let member = latest.membership_config.get_node(&leader)?;
         Some(LeaderHint {
             node: leader,
             name: member.name.clone(),

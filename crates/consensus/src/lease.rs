@@ -16,14 +16,14 @@ pub(crate) struct Lease {
     base: Instant,
     /// Nanoseconds after `base` up to which this node may route; 0 if it may not.
     until: AtomicU64,
-    terms: Mutex<Terms>,
+    state: Mutex<LeaseState>,
     /// Moves whenever something changes.
     changes: watch::Sender<u64>,
 }
 
 #[derive(Debug)]
-struct Terms {
-    asked: Option<Instant>,
+struct LeaseState {
+    requested_at: Option<Instant>,
     until: Instant,
     must_apply: u64,
     applied: u64,
@@ -34,8 +34,8 @@ struct Terms {
 impl Lease {
     pub(crate) fn new() -> Self {
         let base = Instant::now();
-        let terms = Mutex::new(Terms {
-            asked: None,
+        let state = Mutex::new(LeaseState {
+            requested_at: None,
             until: base,
             must_apply: 0,
             applied: 0,
@@ -45,7 +45,7 @@ impl Lease {
         Self {
             base,
             until: AtomicU64::new(0),
-            terms,
+            state,
             changes: watch::Sender::new(0),
         }
     }
@@ -62,27 +62,31 @@ impl Lease {
 
     /// A lease was granted: asked for at `asked`, it lasts until `until` for a table that has applied `must_apply`.
     /// A grant older than the newest one known is ignored: its `must_apply` may be outdated.
-    pub(crate) fn grant(&self, asked: Instant, until: Instant, must_apply: u64) {
-        let mut terms = self.terms.lock();
-        if terms.asked.is_some_and(|newest| asked < newest) {
+    pub(crate) fn grant(&self, requested_at: Instant, until: Instant, must_apply: u64) {
+        let mut state = self.state.lock();
+        if state
+            .requested_at
+            .is_some_and(|newest| requested_at < newest)
+        {
             return;
         }
-        (terms.asked, terms.until, terms.must_apply) = (Some(asked), until, must_apply);
-        self.publish(&terms);
+        (state.requested_at, state.until, state.must_apply) =
+            (Some(requested_at), until, must_apply);
+        self.publish(&state);
     }
 
     /// The table has applied `index`, and counts this node as in service or not.
     pub(crate) fn applied(&self, index: u64, in_service: bool) {
-        let mut terms = self.terms.lock();
-        (terms.applied, terms.in_service) = (index, in_service);
-        self.publish(&terms);
+        let mut state = self.state.lock();
+        (state.applied, state.in_service) = (index, in_service);
+        self.publish(&state);
     }
 
     /// Gives the lease up for good.
     pub(crate) fn release(&self) {
-        let mut terms = self.terms.lock();
-        terms.released = true;
-        self.publish(&terms);
+        let mut state = self.state.lock();
+        state.released = true;
+        self.publish(&state);
     }
 
     /// Wakes at every change of the lease or the applied index.
@@ -90,12 +94,12 @@ impl Lease {
         self.changes.subscribe()
     }
 
-    fn publish(&self, terms: &Terms) {
-        let holds = terms.in_service
-            && (terms.applied >= terms.must_apply || planted!(LeaseWithoutTable))
-            && !terms.released;
+    fn publish(&self, state: &LeaseState) {
+        let holds = state.in_service
+            && (state.applied >= state.must_apply || planted!(LeaseWithoutTable))
+            && !state.released;
         let until = if holds {
-            nanos(self.base, terms.until)
+            nanos(self.base, state.until)
         } else {
             0
         };
@@ -114,7 +118,7 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
-    async fn a_lease_ends_by_itself() {
+    async fn lease_expires_without_renewal() {
         let lease = Lease::new();
         lease.applied(5, true);
         assert!(!lease.is_valid());
@@ -129,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lease_holds_only_for_what_is_applied() {
+    async fn lease_is_valid_only_after_required_index_is_applied() {
         let lease = Lease::new();
         lease.applied(5, true);
         let now = Instant::now();
@@ -148,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_outdated_grant_changes_nothing() {
+    async fn stale_grant_is_ignored() {
         let lease = Lease::new();
         lease.applied(5, true);
         let first = Instant::now();

@@ -24,50 +24,50 @@ use tokio::time::Instant;
 use warren_model::{Incarnation, NodeId, planted};
 
 use crate::raft::{LeaderId, LogId};
-use crate::wire::Grant;
+use crate::wire::LeaseGrant;
 
 /// The ledger. `W` is what waits for an index to be applied everywhere.
 #[derive(Debug)]
-pub(crate) struct Ledger<W> {
+pub(crate) struct LeaseTable<W> {
     lease: Duration,
-    leading: Option<Tenure<W>>,
+    leading: Option<LeaderTerm<W>>,
 }
 
 #[derive(Debug)]
-struct Tenure<W> {
+struct LeaderTerm<W> {
     leader: LeaderId,
     since: Instant,
     /// The last index that was answered; none before an entry of this leadership was applied here.
-    answered: Option<u64>,
-    holders: BTreeMap<NodeId, Holder>,
+    acked_index: Option<u64>,
+    holders: BTreeMap<NodeId, LeaseHolder>,
     waiting: BTreeMap<u64, Vec<W>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Holder {
+struct LeaseHolder {
     /// From then on the node certainly holds no lease.
     until: Instant,
     /// The start of the node's process that `applied` is about.
     incarnation: Incarnation,
     applied: u64,
     /// When it was last heard of, or when this leadership began.
-    seen: Instant,
+    last_seen: Instant,
     /// It gets no more leases.
-    barred: bool,
+    revoked: bool,
 }
 
 /// A node's report on itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct NodeState {
+pub(crate) struct AppliedReport {
     /// The start of its process.
     pub(crate) incarnation: Incarnation,
     /// How far it has applied since.
     pub(crate) applied: u64,
 }
 
-impl Holder {
-    fn hear(&mut self, state: NodeState, now: Instant) {
-        self.seen = now;
+impl LeaseHolder {
+    fn record_report(&mut self, state: AppliedReport, now: Instant) {
+        self.last_seen = now;
         if state.incarnation > self.incarnation {
             (self.incarnation, self.applied) = (state.incarnation, state.applied);
         } else if state.incarnation == self.incarnation {
@@ -78,7 +78,7 @@ impl Holder {
 
 /// Why no lease was granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoGrant {
+pub(crate) enum LeaseRefusal {
     /// This node does not lead, or not yet.
     NotLeading,
     /// No majority has backed this leader of late.
@@ -87,7 +87,7 @@ pub(crate) enum NoGrant {
     NotMember,
 }
 
-impl<W> Ledger<W> {
+impl<W> LeaseTable<W> {
     pub(crate) fn new(lease: Duration) -> Self {
         Self {
             lease,
@@ -114,18 +114,18 @@ impl<W> Ledger<W> {
     ) -> Vec<W> {
         let dropped = self.resign();
         let until = now + self.lease + self.margin();
-        let holder = Holder {
+        let holder = LeaseHolder {
             until,
             incarnation: Incarnation(0),
             applied: 0,
-            seen: now,
-            barred: false,
+            last_seen: now,
+            revoked: false,
         };
         let holders = members.into_iter().map(|node| (node, holder)).collect();
-        self.leading = Some(Tenure {
+        self.leading = Some(LeaderTerm {
             leader,
             since: now,
-            answered: None,
+            acked_index: None,
             holders,
             waiting: BTreeMap::new(),
         });
@@ -146,10 +146,10 @@ impl<W> Ledger<W> {
     /// An entry was applied on this node.
     pub(crate) fn applied_here(&mut self, id: LogId) {
         if let Some(leading) = &mut self.leading
-            && leading.answered.is_none()
+            && leading.acked_index.is_none()
             && *id.committed_leader_id() == leading.leader
         {
-            leading.answered = Some(id.index);
+            leading.acked_index = Some(id.index);
         }
     }
 
@@ -157,7 +157,7 @@ impl<W> Ledger<W> {
     pub(crate) fn leading(&self) -> Option<LeaderId> {
         self.leading
             .as_ref()
-            .filter(|leading| leading.answered.is_some())
+            .filter(|leading| leading.acked_index.is_some())
             .map(|leading| leading.leader)
     }
 
@@ -167,8 +167,8 @@ impl<W> Ledger<W> {
     }
 
     /// The last index that was answered.
-    pub(crate) fn answered(&self) -> Option<u64> {
-        self.leading.as_ref()?.answered
+    pub(crate) fn acked_index(&self) -> Option<u64> {
+        self.leading.as_ref()?.acked_index
     }
 
     /// A node asks for its lease. `quorum_ack` is when this leader sent what a majority last answered. [`Self::expire`]
@@ -176,58 +176,58 @@ impl<W> Ledger<W> {
     pub(crate) fn renew(
         &mut self,
         node: NodeId,
-        state: NodeState,
+        state: AppliedReport,
         quorum_ack: Option<Instant>,
         is_member: bool,
         now: Instant,
-    ) -> Result<Grant, NoGrant> {
+    ) -> Result<LeaseGrant, LeaseRefusal> {
         let (lease, margin) = (self.lease, self.margin());
-        let Some(Tenure {
-            answered: Some(answered),
+        let Some(LeaderTerm {
+            acked_index: Some(acked_index),
             holders,
             ..
         }) = &mut self.leading
         else {
-            return Err(NoGrant::NotLeading);
+            return Err(LeaseRefusal::NotLeading);
         };
         if let Some(holder) = holders.get_mut(&node) {
-            holder.hear(state, now);
+            holder.record_report(state, now);
         }
-        if !is_member || holders.get(&node).is_some_and(|holder| holder.barred) {
-            return Err(NoGrant::NotMember);
+        if !is_member || holders.get(&node).is_some_and(|holder| holder.revoked) {
+            return Err(LeaseRefusal::NotMember);
         }
         let end = quorum_ack.map_or(now, |at| at + lease);
         let left = end.saturating_duration_since(now);
         if left.is_zero() {
-            return Err(NoGrant::NoQuorum);
+            return Err(LeaseRefusal::NoQuorum);
         }
-        let NodeState {
+        let AppliedReport {
             incarnation,
             applied,
         } = state;
-        let holder = holders.entry(node).or_insert(Holder {
+        let holder = holders.entry(node).or_insert(LeaseHolder {
             until: now,
             incarnation,
             applied,
-            seen: now,
-            barred: false,
+            last_seen: now,
+            revoked: false,
         });
         holder.until = holder.until.max(end + margin);
-        Ok(Grant {
+        Ok(LeaseGrant {
             nanos: u64::try_from(left.as_nanos()).unwrap_or(u64::MAX),
-            must_apply: *answered,
+            must_apply: *acked_index,
         })
     }
 
     /// A node says how far it has applied. Returns what need not wait any more.
-    pub(crate) fn report(&mut self, node: NodeId, state: NodeState, now: Instant) -> Vec<W> {
+    pub(crate) fn report(&mut self, node: NodeId, state: AppliedReport, now: Instant) -> Vec<W> {
         let Some(leading) = &mut self.leading else {
             return Vec::new();
         };
         let Some(holder) = leading.holders.get_mut(&node) else {
             return Vec::new();
         };
-        holder.hear(state, now);
+        holder.record_report(state, now);
         leading.take_due(now)
     }
 
@@ -255,15 +255,15 @@ impl<W> Ledger<W> {
         &mut self,
         leader: LeaderId,
         index: u64,
-        what: W,
+        waiter: W,
         now: Instant,
     ) -> Result<Vec<W>, W> {
         match &mut self.leading {
             Some(leading) if leading.leader == leader => {
-                leading.waiting.entry(index).or_default().push(what);
+                leading.waiting.entry(index).or_default().push(waiter);
                 Ok(leading.take_due(now))
             }
-            Some(_) | None => Err(what),
+            Some(_) | None => Err(waiter),
         }
     }
 
@@ -288,53 +288,53 @@ impl<W> Ledger<W> {
     }
 
     /// Refuses leases to a node from now on, so that it can be removed; false while it may still hold one.
-    pub(crate) fn bar(&mut self, node: NodeId, now: Instant) -> bool {
+    pub(crate) fn revoke(&mut self, node: NodeId, now: Instant) -> bool {
         let Some(leading) = &mut self.leading else {
             return false;
         };
         match leading.holders.get_mut(&node) {
             Some(holder) => {
-                holder.barred = true;
+                holder.revoked = true;
                 holder.until <= now
             }
             None => true,
         }
     }
 
-    /// A node becomes a member: takes [`Self::bar`] back, and counts as heard of just now, whenever this leadership began.
-    pub(crate) fn welcome(&mut self, node: NodeId, now: Instant) {
+    /// A node becomes a member: takes [`Self::revoke`] back, and counts as heard of just now, whenever this leadership began.
+    pub(crate) fn admit(&mut self, node: NodeId, now: Instant) {
         let Some(leading) = &mut self.leading else {
             return;
         };
-        let holder = leading.holders.entry(node).or_insert(Holder {
+        let holder = leading.holders.entry(node).or_insert(LeaseHolder {
             until: now,
             incarnation: Incarnation(0),
             applied: 0,
-            seen: now,
-            barred: false,
+            last_seen: now,
+            revoked: false,
         });
-        (holder.seen, holder.barred) = (now, false);
+        (holder.last_seen, holder.revoked) = (now, false);
     }
 
     /// The start of a node's process that was heard of under this leadership, and when last.
-    pub(crate) fn heard(&self, node: NodeId) -> Option<(Incarnation, Instant)> {
+    pub(crate) fn last_report(&self, node: NodeId) -> Option<(Incarnation, Instant)> {
         let holder = self.leading.as_ref()?.holders.get(&node)?;
-        (holder.incarnation != Incarnation(0)).then_some((holder.incarnation, holder.seen))
+        (holder.incarnation != Incarnation(0)).then_some((holder.incarnation, holder.last_seen))
     }
 
     /// When a node was last heard of under this leadership, or else when that began.
-    pub(crate) fn seen(&self, node: NodeId) -> Option<Instant> {
+    pub(crate) fn last_seen(&self, node: NodeId) -> Option<Instant> {
         let leading = self.leading.as_ref()?;
         Some(
             leading
                 .holders
                 .get(&node)
-                .map_or(leading.since, |holder| holder.seen),
+                .map_or(leading.since, |holder| holder.last_seen),
         )
     }
 }
 
-impl<W> Tenure<W> {
+impl<W> LeaderTerm<W> {
     fn take_due(&mut self, now: Instant) -> Vec<W> {
         if self.waiting.is_empty() {
             return Vec::new();
@@ -350,7 +350,7 @@ impl<W> Tenure<W> {
             && applied.is_none_or(|applied| *first.key() <= applied)
         {
             let (index, done) = first.remove_entry();
-            self.answered = self.answered.max(Some(index));
+            self.acked_index = self.acked_index.max(Some(index));
             due.extend(done);
         }
         due
@@ -374,8 +374,8 @@ mod tests {
         LogId::new(LEADER, index)
     }
 
-    fn at(applied: u64) -> NodeState {
-        NodeState {
+    fn at(applied: u64) -> AppliedReport {
+        AppliedReport {
             incarnation: Incarnation(1),
             applied,
         }
@@ -386,10 +386,10 @@ mod tests {
     }
 
     /// A ledger whose leader was elected at the returned time and has applied its first entry, 10.
-    fn leading(members: &[NodeId]) -> (Ledger<u64>, Instant) {
-        let (mut ledger, now) = (Ledger::new(LEASE), Instant::now());
-        ledger.lead(LEADER, members.iter().copied(), None, now);
-        ledger.applied_here(LogId::new(
+    fn leading(members: &[NodeId]) -> (LeaseTable<u64>, Instant) {
+        let (mut table, now) = (LeaseTable::new(LEASE), Instant::now());
+        table.lead(LEADER, members.iter().copied(), None, now);
+        table.applied_here(LogId::new(
             LeaderId {
                 term: 2,
                 node_id: NodeId(9),
@@ -397,59 +397,59 @@ mod tests {
             9,
         ));
         assert_eq!(
-            ledger.leading(),
+            table.leading(),
             None,
             "an entry of an earlier leader does not make it ready"
         );
-        ledger.applied_here(id(10));
-        (ledger, now)
+        table.applied_here(id(10));
+        (table, now)
     }
 
     #[test]
-    fn an_answer_waits_for_every_holder() {
-        let (mut ledger, now) = leading(&[A, B]);
-        assert_eq!(ledger.wait(LEADER, 11, 11, now), Ok(NONE));
-        assert_eq!(ledger.report(A, at(12), now), NONE);
-        assert_eq!(ledger.report(B, at(10), now), NONE);
-        assert_eq!(ledger.wait(LEADER, 12, 12, now), Ok(NONE));
-        assert_eq!(ledger.report(B, at(11), now), vec![11]);
-        assert_eq!(ledger.report(B, at(12), now), vec![12]);
-        assert_eq!(ledger.answered(), Some(12));
+    fn ack_waits_for_every_lease_holder() {
+        let (mut table, now) = leading(&[A, B]);
+        assert_eq!(table.wait(LEADER, 11, 11, now), Ok(NONE));
+        assert_eq!(table.report(A, at(12), now), NONE);
+        assert_eq!(table.report(B, at(10), now), NONE);
+        assert_eq!(table.wait(LEADER, 12, 12, now), Ok(NONE));
+        assert_eq!(table.report(B, at(11), now), vec![11]);
+        assert_eq!(table.report(B, at(12), now), vec![12]);
+        assert_eq!(table.acked_index(), Some(12));
     }
 
     #[test]
-    fn a_silent_member_is_waited_for_until_its_lease_has_run_out() {
-        let (mut ledger, now) = leading(&[A, B]);
-        ledger.report(A, at(11), now);
-        assert_eq!(ledger.wait(LEADER, 11, 11, now), Ok(NONE));
-        let until = ledger.next_expiry(now).unwrap();
+    fn ack_waits_for_unresponsive_member_until_lease_expires() {
+        let (mut table, now) = leading(&[A, B]);
+        table.report(A, at(11), now);
+        assert_eq!(table.wait(LEADER, 11, 11, now), Ok(NONE));
+        let until = table.next_expiry(now).unwrap();
         assert!(
             until > now + LEASE,
             "a lease of an earlier leader may last so long"
         );
-        assert_eq!(ledger.expire(until - ms(1)), NONE);
-        assert_eq!(ledger.expire(until), vec![11]);
-        assert_eq!(ledger.next_expiry(until), None);
+        assert_eq!(table.expire(until - ms(1)), NONE);
+        assert_eq!(table.expire(until), vec![11]);
+        assert_eq!(table.next_expiry(until), None);
     }
 
     #[test]
-    fn only_leases_that_still_run_are_awaited() {
-        let (mut ledger, now) = leading(&[A, B]);
+    fn expired_leases_are_not_awaited() {
+        let (mut table, now) = leading(&[A, B]);
         let late = now + LEASE * 2;
-        assert!(ledger.renew(B, at(10), Some(late), true, late).is_ok());
-        assert_eq!(ledger.wait(LEADER, 11, 11, late), Ok(NONE));
+        assert!(table.renew(B, at(10), Some(late), true, late).is_ok());
+        assert_eq!(table.wait(LEADER, 11, 11, late), Ok(NONE));
         assert!(
-            ledger.next_expiry(late).unwrap() > late + LEASE,
+            table.next_expiry(late).unwrap() > late + LEASE,
             "A's lease, which has run out, is nothing to wait for"
         );
     }
 
     #[test]
-    fn a_grant_ends_with_the_quorum_and_names_what_was_answered() {
-        let (mut ledger, now) = leading(&[A]);
-        ledger.report(A, at(11), now);
-        assert_eq!(ledger.wait(LEADER, 11, 11, now), Ok(vec![11]));
-        let grant = ledger
+    fn grant_is_bounded_by_quorum_ack_and_names_acked_index() {
+        let (mut table, now) = leading(&[A]);
+        table.report(A, at(11), now);
+        assert_eq!(table.wait(LEADER, 11, 11, now), Ok(vec![11]));
+        let grant = table
             .renew(A, at(5), Some(now), true, now + ms(600))
             .unwrap();
         assert_eq!(
@@ -457,56 +457,56 @@ mod tests {
             (ms(1000), 11)
         );
         assert_eq!(
-            ledger.renew(A, at(5), Some(now), true, now + LEASE),
-            Err(NoGrant::NoQuorum)
+            table.renew(A, at(5), Some(now), true, now + LEASE),
+            Err(LeaseRefusal::NoQuorum)
         );
         assert_eq!(
-            ledger.renew(A, at(5), None, true, now),
-            Err(NoGrant::NoQuorum)
+            table.renew(A, at(5), None, true, now),
+            Err(LeaseRefusal::NoQuorum)
         );
         assert_eq!(
-            ledger.renew(B, at(5), Some(now), false, now),
-            Err(NoGrant::NotMember)
+            table.renew(B, at(5), Some(now), false, now),
+            Err(LeaseRefusal::NotMember)
         );
-        assert!(ledger.renew(B, at(5), Some(now), true, now).is_ok());
-        assert!(!ledger.bar(B, now + LEASE), "who got a lease is a holder");
+        assert!(table.renew(B, at(5), Some(now), true, now).is_ok());
+        assert!(!table.revoke(B, now + LEASE), "who got a lease is a holder");
     }
 
     #[test]
-    fn a_lease_regained_is_waited_for_again() {
-        let (mut ledger, now) = leading(&[A]);
+    fn regained_lease_is_awaited_again() {
+        let (mut table, now) = leading(&[A]);
         let late = now + LEASE * 2;
         assert_eq!(
-            ledger.wait(LEADER, 11, 11, late),
+            table.wait(LEADER, 11, 11, late),
             Ok(vec![11]),
             "its lease has run out"
         );
-        let grant = ledger.renew(A, at(7), Some(late), true, late).unwrap();
+        let grant = table.renew(A, at(7), Some(late), true, late).unwrap();
         assert_eq!(grant.must_apply, 11);
-        assert_eq!(ledger.wait(LEADER, 12, 12, late), Ok(NONE));
-        assert_eq!(ledger.report(A, at(12), late), vec![12]);
+        assert_eq!(table.wait(LEADER, 12, 12, late), Ok(NONE));
+        assert_eq!(table.report(A, at(12), late), vec![12]);
     }
 
     #[test]
-    fn a_restarted_node_counts_as_what_it_is_now() {
-        let (mut ledger, now) = leading(&[A, B]);
-        assert_eq!(ledger.report(A, at(12), now), NONE);
-        let restarted = NodeState {
+    fn restart_resets_applied_index() {
+        let (mut table, now) = leading(&[A, B]);
+        assert_eq!(table.report(A, at(12), now), NONE);
+        let restarted = AppliedReport {
             incarnation: Incarnation(2),
             applied: 9,
         };
-        assert!(ledger.renew(A, restarted, Some(now), true, now).is_ok());
+        assert!(table.renew(A, restarted, Some(now), true, now).is_ok());
         assert_eq!(
-            ledger.report(A, at(13), now),
+            table.report(A, at(13), now),
             NONE,
             "a late word of the start before"
         );
-        assert_eq!(ledger.report(B, at(12), now), NONE);
-        assert_eq!(ledger.wait(LEADER, 12, 12, now), Ok(NONE));
+        assert_eq!(table.report(B, at(12), now), NONE);
+        assert_eq!(table.wait(LEADER, 12, 12, now), Ok(NONE));
         assert_eq!(
-            ledger.report(
+            table.report(
                 A,
-                NodeState {
+                AppliedReport {
                     incarnation: Incarnation(2),
                     applied: 12
                 },
@@ -517,20 +517,20 @@ mod tests {
     }
 
     #[test]
-    fn before_its_first_entry_a_leader_grants_nothing() {
-        let (mut ledger, now): (Ledger<u64>, _) = (Ledger::new(LEASE), Instant::now());
+    fn leader_grants_no_lease_before_its_first_entry() {
+        let (mut table, now): (LeaseTable<u64>, _) = (LeaseTable::new(LEASE), Instant::now());
         assert_eq!(
-            ledger.renew(A, at(5), Some(now), true, now),
-            Err(NoGrant::NotLeading)
+            table.renew(A, at(5), Some(now), true, now),
+            Err(LeaseRefusal::NotLeading)
         );
-        ledger.lead(LEADER, [A], None, now);
+        table.lead(LEADER, [A], None, now);
         assert_eq!(
-            ledger.renew(A, at(5), Some(now), true, now),
-            Err(NoGrant::NotLeading)
+            table.renew(A, at(5), Some(now), true, now),
+            Err(LeaseRefusal::NotLeading)
         );
-        ledger.lead(LEADER, [A], Some(id(4)), now);
+        table.lead(LEADER, [A], Some(id(4)), now);
         assert_eq!(
-            ledger
+            table
                 .renew(A, at(5), Some(now), true, now)
                 .map(|grant| grant.must_apply),
             Ok(4)
@@ -538,51 +538,51 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_is_first_barred_until_it_holds_nothing() {
-        let (mut ledger, now) = leading(&[A]);
-        assert!(!ledger.bar(A, now));
+    fn revoked_node_is_removable_after_lease_expires() {
+        let (mut table, now) = leading(&[A]);
+        assert!(!table.revoke(A, now));
         assert_eq!(
-            ledger.renew(A, at(5), Some(now), true, now),
-            Err(NoGrant::NotMember)
+            table.renew(A, at(5), Some(now), true, now),
+            Err(LeaseRefusal::NotMember)
         );
-        assert!(ledger.bar(A, now + LEASE * 2));
-        ledger.welcome(A, now);
-        assert!(ledger.renew(A, at(5), Some(now), true, now).is_ok());
+        assert!(table.revoke(A, now + LEASE * 2));
+        table.admit(A, now);
+        assert!(table.renew(A, at(5), Some(now), true, now).is_ok());
     }
 
     #[test]
-    fn who_joins_counts_as_heard_of() {
-        let (mut ledger, now) = leading(&[]);
+    fn joining_node_counts_as_just_seen() {
+        let (mut table, now) = leading(&[]);
         let later = now + LEASE * 5;
-        assert_eq!(ledger.seen(A), Some(now), "as old as the leadership");
-        ledger.welcome(A, later);
-        assert_eq!(ledger.seen(A), Some(later));
+        assert_eq!(table.last_seen(A), Some(now), "as old as the leadership");
+        table.admit(A, later);
+        assert_eq!(table.last_seen(A), Some(later));
         assert_eq!(
-            ledger.wait(LEADER, 11, 11, later),
+            table.wait(LEADER, 11, 11, later),
             Ok(vec![11]),
             "it holds no lease"
         );
     }
 
     #[test]
-    fn a_released_lease_is_not_waited_for() {
-        let (mut ledger, now) = leading(&[A]);
-        assert_eq!(ledger.wait(LEADER, 11, 11, now), Ok(NONE));
-        assert_eq!(ledger.release(A, Incarnation(1), now), vec![11]);
+    fn released_lease_is_not_awaited() {
+        let (mut table, now) = leading(&[A]);
+        assert_eq!(table.wait(LEADER, 11, 11, now), Ok(NONE));
+        assert_eq!(table.release(A, Incarnation(1), now), vec![11]);
     }
 
     #[test]
-    fn a_new_leadership_drops_what_waited() {
-        let (mut ledger, now) = leading(&[A]);
-        assert_eq!(ledger.wait(LEADER, 11, 11, now), Ok(NONE));
+    fn new_term_returns_previous_waiters() {
+        let (mut table, now) = leading(&[A]);
+        assert_eq!(table.wait(LEADER, 11, 11, now), Ok(NONE));
         let next = LeaderId {
             term: 5,
             node_id: NodeId(9),
         };
-        assert_eq!(ledger.lead(next, [A], Some(id(11)), now), vec![11]);
-        assert_eq!(ledger.wait(LEADER, 12, 12, now), Err(12));
+        assert_eq!(table.lead(next, [A], Some(id(11)), now), vec![11]);
+        assert_eq!(table.wait(LEADER, 12, 12, now), Err(12));
         assert_eq!(
-            ledger.leading(),
+            table.leading(),
             None,
             "it has applied nothing of its own yet"
         );

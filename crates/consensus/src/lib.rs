@@ -54,7 +54,7 @@ mod tests;
 mod wire;
 
 pub use config::{Config, OpenError, ProposeError};
-pub use editions::{Editions, Standing};
+pub use editions::{DataGenerations, RollbackStatus};
 pub use metadata::Metadata;
 pub use proposer::Proposed;
 pub use shards::{
@@ -66,9 +66,9 @@ pub use status::{MemberStatus, Status};
 
 /// The metadata group's calls to its node. Calls come in the order of the log, from the task that
 /// applies it: they must not block.
-pub trait Hooks: Send + Sync + 'static {
+pub trait MetadataHooks: Send + Sync + 'static {
     /// An entry was applied: the table shows it, and nobody has been told yet.
-    fn applied(&self, index: u64, events: &[warren_routing::Event]);
+    fn applied(&self, index: u64, events: &[warren_routing::TableEvent]);
 
     /// The whole table was replaced by a newer one, whose entries this node has not seen one by one: all that was derived
     /// from the table must be derived anew.

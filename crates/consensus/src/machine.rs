@@ -28,17 +28,18 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use rkyv::rancor;
 use warren_model::planted;
-use warren_model::{Command, Incarnation, Level, NodeId, Outcome};
+use warren_model::{Command, CommandOutcome, FeatureLevel, Incarnation, NodeId};
 use warren_routing::{NodeRecord, Table};
 use warren_storage::{Scan, Space, StateStore, StorageError, Write};
 
-use crate::Hooks;
+use crate::MetadataHooks;
 use crate::config::OpenError;
-use crate::dedup::{Dedup, KeyChange, Verdict};
+use crate::dedup::{Dedup, DedupVerdict, KeyChange};
 use crate::entry::{
-    Applied, Batch, Decision, LogIdRecord, Malformed, MembershipRecord, VERSION, versioned,
+    Decision, EntryResults, LogIdRecord, Malformed, MembershipRecord, ProposalBatch, VERSION,
+    strip_version,
 };
-use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, Types};
+use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::shared::SharedTable;
 
 /// Outstanding changes that are worth a write.
@@ -48,26 +49,26 @@ const MEMBERSHIP: u8 = b'm';
 const TABLE: u8 = b't';
 
 /// Told what was applied last, and whether this node is in service then, after the hooks; once for entries that are applied together.
-pub(crate) type Observer = Arc<dyn Fn(LogId, bool) + Send + Sync>;
+pub(crate) type AppliedObserver = Arc<dyn Fn(LogId, bool) + Send + Sync>;
 
 /// The state machine. Clones share one state.
 #[derive(Clone)]
-pub(crate) struct Machine {
+pub(crate) struct MetadataMachine {
     me: NodeId,
     /// The start of this node's process.
-    started: Incarnation,
+    incarnation: Incarnation,
     /// The newest level that it can read.
-    knows: Level,
+    max_level: FeatureLevel,
     table: Arc<SharedTable>,
     state: Arc<dyn StateStore>,
-    hooks: Arc<dyn Hooks>,
-    observer: Observer,
-    position: Arc<Mutex<Position>>,
+    hooks: Arc<dyn MetadataHooks>,
+    observer: AppliedObserver,
+    position: Arc<Mutex<AppliedState>>,
 }
 
 /// The applied state, beside the table.
 #[derive(Default)]
-struct Position {
+struct AppliedState {
     applied: Option<LogId>,
     membership: StoredMembership,
     dedup: Dedup,
@@ -78,9 +79,9 @@ struct Position {
 }
 
 /// Everything that the state store holds of this group.
-struct Restored {
+struct RestoredState {
     table: Table,
-    position: Position,
+    position: AppliedState,
 }
 
 /// A snapshot's contents.
@@ -88,9 +89,9 @@ pub(crate) enum SnapshotData {
     /// A snapshot that was made durable in place: the state store is it.
     Durable,
     /// A view of the state store, to be sent.
-    View(Scan),
+    Scan(Scan),
     /// A view that is being taken, of a shard's state.
-    Coming(BoxFuture<'static, Result<Scan, StorageError>>),
+    PendingScan(BoxFuture<'static, Result<Scan, StorageError>>),
     /// Records that were received.
     Received(Vec<(Bytes, Bytes)>),
     /// Records that were received and given to a shard's replica.
@@ -101,23 +102,23 @@ impl std::fmt::Debug for SnapshotData {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             SnapshotData::Durable => "Durable",
-            SnapshotData::View(_) => "View",
-            SnapshotData::Coming(_) => "Coming",
+            SnapshotData::Scan(_) => "View",
+            SnapshotData::PendingScan(_) => "Coming",
             SnapshotData::Staged => "Staged",
             SnapshotData::Received(_) => "Received",
         })
     }
 }
 
-impl Machine {
+impl MetadataMachine {
     /// Reads the state back and returns the machine with its table.
     pub(crate) fn open(
         me: NodeId,
-        started: Incarnation,
-        knows: Level,
+        incarnation: Incarnation,
+        max_level: FeatureLevel,
         state: Arc<dyn StateStore>,
-        hooks: Arc<dyn Hooks>,
-        observer: Observer,
+        hooks: Arc<dyn MetadataHooks>,
+        observer: AppliedObserver,
     ) -> Result<Self, OpenError> {
         // State that was written but not synced before a crash of the process alone may be visible
         // and yet not durable.
@@ -129,8 +130,8 @@ impl Machine {
         )?;
         Ok(Self {
             me,
-            started,
-            knows,
+            incarnation,
+            max_level,
             table: Arc::new(SharedTable::new(restored.table)),
             state,
             hooks,
@@ -172,7 +173,7 @@ impl Machine {
     /// place. That an earlier start of it may still count as up is nothing to this one. An incarnation that was renewed is a later one.
     pub(crate) fn in_service(&self) -> bool {
         let table = self.table.read();
-        let is_up = |known: &NodeRecord| known.up && known.incarnation >= self.started;
+        let is_up = |record: &NodeRecord| record.up && record.incarnation >= self.incarnation;
         table.cluster().is_some() && table.node(self.me).is_some_and(is_up)
     }
 
@@ -181,15 +182,15 @@ impl Machine {
     }
 
     /// Applies one entry and answers its proposals.
-    fn apply_entry(&self, id: LogId, payload: EntryPayload) -> Result<Applied, Malformed> {
+    fn apply_entry(&self, id: LogId, payload: EntryPayload) -> Result<EntryResults, Malformed> {
         let mut changes = Vec::new();
-        let mut answer = Applied::default();
+        let mut results = EntryResults::default();
         let mut events = Vec::new();
         let mut position = self.position.lock();
         match payload {
             EntryPayload::Blank => self.table.write(|table| table.set_index(id.index)),
             EntryPayload::Normal(payload) => {
-                (answer, events) =
+                (results, events) =
                     self.apply_batch(&mut position, id.index, &payload, &mut changes)?
             }
             EntryPayload::Membership(membership) => {
@@ -210,34 +211,34 @@ impl Machine {
         }
         drop(position);
         self.hooks.applied(id.index, &events);
-        Ok(answer)
+        Ok(results)
     }
 
     fn apply_batch(
         &self,
-        position: &mut Position,
+        position: &mut AppliedState,
         index: u64,
         payload: &Payload,
         changes: &mut Vec<KeyChange>,
-    ) -> Result<(Applied, Vec<warren_routing::Event>), Malformed> {
+    ) -> Result<(EntryResults, Vec<warren_routing::TableEvent>), Malformed> {
         let mut results = Vec::new();
         let mut fresh: Vec<(NodeId, u64, usize)> = Vec::new();
         let mut commands = Vec::new();
-        for proposal in Batch::decode(payload, self.knows)?.proposals {
-            match position.dedup.judge(
+        for proposal in ProposalBatch::decode(payload, self.max_level)?.proposals {
+            match position.dedup.check(
                 proposal.node,
                 proposal.incarnation,
                 proposal.sequence,
-                proposal.answered_below,
+                proposal.completed_below,
                 changes,
             ) {
-                Verdict::Fresh => {
+                DedupVerdict::Fresh => {
                     fresh.push((proposal.node, proposal.sequence, results.len()));
                     commands.push(proposal.command);
                     // Replaced by its outcome below.
                     results.push(Decision::Late);
                 }
-                Verdict::Decided(decided) => results.push(decided),
+                DedupVerdict::Decided(decided) => results.push(decided),
             }
         }
         if planted!(BindingSkipped) && self.me.0.is_multiple_of(3) && index.is_multiple_of(7) {
@@ -247,7 +248,7 @@ impl Machine {
                 .filter(|command| matches!(command, Command::Bind(_)))
                 .for_each(|bind| *bind = skipped.clone());
         }
-        let mut applied = warren_routing::Applied::default();
+        let mut applied = warren_routing::ApplyOutput::default();
         let outcomes = self.table.apply(index, &commands, &mut applied);
         if outcomes.len() != commands.len() {
             return Err(Malformed::new(
@@ -259,17 +260,20 @@ impl Machine {
                 ),
             ));
         }
-        let mut answers: std::collections::BTreeMap<NodeId, Vec<(u64, Outcome)>> =
+        let mut outcomes_by_node: std::collections::BTreeMap<NodeId, Vec<(u64, CommandOutcome)>> =
             Default::default();
         for ((node, sequence, at), outcome) in fresh.into_iter().zip(outcomes) {
             results[at] = Decision::Done {
                 index,
                 outcome: outcome.clone(),
             };
-            answers.entry(node).or_default().push((sequence, outcome));
+            outcomes_by_node
+                .entry(node)
+                .or_default()
+                .push((sequence, outcome));
         }
-        for (node, answers) in answers {
-            position.dedup.record(node, index, answers, changes)?;
+        for (node, node_outcomes) in outcomes_by_node {
+            position.dedup.record(node, index, node_outcomes, changes)?;
         }
         changes.extend(
             applied
@@ -277,11 +281,11 @@ impl Machine {
                 .into_iter()
                 .map(|change| ([&[TABLE][..], &change.key].concat(), change.value)),
         );
-        Ok((Applied { results }, applied.events))
+        Ok((EntryResults { results }, applied.events))
     }
 }
 
-impl Position {
+impl AppliedState {
     /// Brings the state store up to date.
     fn write(&mut self, state: &dyn StateStore) -> io::Result<()> {
         let Some(id) = self.applied.filter(|_| self.applied != self.written) else {
@@ -318,25 +322,25 @@ fn archive_membership(record: &MembershipRecord) -> Result<Vec<u8>, Malformed> {
 /// Builds table and position from stored records.
 fn restore(
     records: impl Iterator<Item = Result<(Bytes, Bytes), OpenError>>,
-) -> Result<Restored, OpenError> {
-    let mut position = Position::default();
-    let mut of_table = Vec::new();
+) -> Result<RestoredState, OpenError> {
+    let mut position = AppliedState::default();
+    let mut table_records = Vec::new();
     for record in records {
         let (key, value) = record?;
         match key.first() {
             Some(&LOG_ID) => {
-                let archive = versioned(&value, "log id")?;
+                let archive = strip_version(&value, "log id")?;
                 let id = rkyv::from_bytes::<LogIdRecord, rancor::Error>(archive)
                     .map_err(|e| Malformed::new("log id", e))?;
                 position.applied = Some(id.into());
             }
             Some(&MEMBERSHIP) => {
-                let archive = versioned(&value, "membership")?;
+                let archive = strip_version(&value, "membership")?;
                 let record = rkyv::from_bytes::<MembershipRecord, rancor::Error>(archive)
                     .map_err(|e| Malformed::new("membership", e))?;
                 position.membership = record.into_stored()?;
             }
-            Some(&TABLE) => of_table.push((key[1..].to_vec(), value.to_vec())),
+            Some(&TABLE) => table_records.push((key[1..].to_vec(), value.to_vec())),
             Some(_) if Dedup::is_key(&key) => position.dedup.restore(&key, &value)?,
             Some(_) | None => {
                 return Err(Malformed::new("applied state", format!("unknown key {key:?}")).into());
@@ -345,12 +349,12 @@ fn restore(
     }
     position.written = position.applied;
     let index = position.applied.map_or(0, |id| id.index);
-    let table =
-        Table::restore(of_table.into_iter(), index).map_err(|e| OpenError::Table(e.to_string()))?;
-    Ok(Restored { table, position })
+    let table = Table::restore(table_records.into_iter(), index)
+        .map_err(|e| OpenError::Table(e.to_string()))?;
+    Ok(RestoredState { table, position })
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<TypeConfig> for MetadataMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder;
 
@@ -361,14 +365,14 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut last = None;
         while let Some((entry, responder)) = entries.try_next().await? {
             let id = entry.log_id;
-            let answer = self.apply_entry(id, entry.payload).map_err(Malformed::io)?;
+            let results = self.apply_entry(id, entry.payload).map_err(Malformed::io)?;
             if let Some(responder) = responder {
-                responder.send(answer);
+                responder.send(results);
             }
             last = Some(id);
         }
@@ -432,7 +436,7 @@ impl RaftStateMachine<Types> for Machine {
     ) -> Result<
         Option<
             Snapshot<
-                openraft::type_config::alias::CommittedLeaderIdOf<Types>,
+                openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>,
                 NodeId,
                 crate::raft::Member,
                 SnapshotData,
@@ -445,14 +449,14 @@ impl RaftStateMachine<Types> for Machine {
             return Ok(None);
         }
         position.write(&*self.state)?;
-        let view = self.state.scan(Space::Table).map_err(io::Error::other)?;
+        let scan = self.state.scan(Space::Table).map_err(io::Error::other)?;
         let meta = SnapshotMeta {
             last_log_id: position.applied,
             last_membership: position.membership.clone(),
         };
         Ok(Some(Snapshot {
             meta,
-            snapshot: SnapshotData::View(view),
+            snapshot: SnapshotData::Scan(scan),
         }))
     }
 }
@@ -465,14 +469,14 @@ pub(crate) struct SnapshotBuilder {
     meta: SnapshotMeta,
 }
 
-impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(
         &mut self,
     ) -> Result<
         Snapshot<
-            openraft::type_config::alias::CommittedLeaderIdOf<Types>,
+            openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>,
             NodeId,
             crate::raft::Member,
             SnapshotData,

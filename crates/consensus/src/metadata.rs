@@ -13,32 +13,32 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use warren_model::{Command, Incarnation, Level, NodeId};
+use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
 use warren_transport::{Frame, Hello, ReplyTo, TrafficClass, Transport};
 
-use crate::Hooks;
+use crate::MetadataHooks;
 use crate::config::{Config, OpenError, ProposeError};
-use crate::editions::{Editions, Standing};
-use crate::following::Following;
+use crate::editions::{DataGenerations, RollbackStatus};
+use crate::following::HeartbeatAcker;
 use crate::in_order;
-use crate::leader::{Desk, SharedLedger};
+use crate::leader::{ProposalBatcher, SharedLeaseTable};
 use crate::lease::Lease;
-use crate::ledger::Ledger;
-use crate::log::{Log, METADATA};
-use crate::machine::{Machine, Observer};
-use crate::network::{Network, Route};
+use crate::ledger::LeaseTable;
+use crate::log::{METADATA, RaftLog};
+use crate::machine::{AppliedObserver, MetadataMachine};
+use crate::network::{GroupNetwork, NetworkConfig};
 use crate::proposer::{Proposed, Proposer};
-use crate::raft::{LeaderId, LogId, Payload, Raft, Spawner, Then, WriteResult};
+use crate::raft::{CallbackResponder, LeaderId, LogId, Payload, Raft, Spawner, WriteResult};
 use crate::shared::SharedTable;
-use crate::snapshots::Incoming;
+use crate::snapshots::IncomingSnapshot;
 use crate::status::Status;
-use crate::wire::{Answer, LeaderHint, Note, Reply, Request, Wire, WireSlot};
+use crate::wire::{LeaderHint, Notification, Reply, ReplySender, Request, Wire, WireSlot};
 
 /// A node's part in the metadata group. Clones are handles of one part.
 #[derive(Clone)]
 pub struct Metadata {
-    core: Arc<Core>,
+    core: Arc<MetadataCore>,
 }
 
 impl fmt::Debug for Metadata {
@@ -53,55 +53,55 @@ impl fmt::Debug for Metadata {
 }
 
 /// The state that all tasks share.
-pub(crate) struct Core {
+pub(crate) struct MetadataCore {
     pub(crate) config: Config,
-    pub(crate) editions: Editions,
+    pub(crate) generations: DataGenerations,
     pub(crate) raft: Raft,
-    pub(crate) following: Arc<Following>,
-    pub(crate) machine: Machine,
+    pub(crate) heartbeat_acker: Arc<HeartbeatAcker>,
+    pub(crate) machine: MetadataMachine,
     pub(crate) lease: Arc<Lease>,
-    pub(crate) ledger: Arc<SharedLedger>,
+    pub(crate) lease_table: Arc<SharedLeaseTable>,
     pub(crate) proposer: Arc<Proposer>,
-    pub(crate) desk: Arc<Desk>,
+    pub(crate) batcher: Arc<ProposalBatcher>,
     pub(crate) wire: Arc<WireSlot>,
     /// The leader, as this node knows it.
     pub(crate) leader: watch::Sender<Option<NodeId>>,
     /// The leader, if it does not answer although it may still be linked.
-    pub(crate) silent: Mutex<Option<NodeId>>,
+    pub(crate) unresponsive_leader: Mutex<Option<NodeId>>,
     /// Nodes that are linked now.
     pub(crate) links: Mutex<BTreeMap<NodeId, Hello>>,
     /// Woken when something changed that bootstrap, presence or duties may act on.
-    pub(crate) kicks: [Notify; 3],
+    pub(crate) wakeups: [Notify; 3],
     /// Incarnation that this node is to be up under: the process's, or a renewed one.
     pub(crate) incarnation: AtomicU64,
     /// Nothing had been stored here when this part was opened, and it has founded nothing since.
     pub(crate) opened_fresh: AtomicBool,
     /// The leader does not know this node as a member.
-    pub(crate) estranged: AtomicBool,
+    pub(crate) not_a_member: AtomicBool,
     /// A node that wants to come up waits for the leader, this node, to know whether any has been up all the time.
-    pub(crate) in_doubt: AtomicBool,
+    pub(crate) continuity_in_doubt: AtomicBool,
     /// A leader that this node was told of but has no link to.
-    pub(crate) hinted: Mutex<Option<LeaderHint>>,
+    pub(crate) hinted_leader: Mutex<Option<LeaderHint>>,
     /// Why this node was not let in when it asked last.
-    pub(crate) refused: Mutex<String>,
+    pub(crate) last_join_refusal: Mutex<String>,
     started: AtomicBool,
     pub(crate) leaving: AtomicBool,
     /// Requests of others are not answered any more.
     pub(crate) stopped: AtomicBool,
-    pub(crate) snapshots: Mutex<BTreeMap<NodeId, Incoming>>,
+    pub(crate) snapshots: Mutex<BTreeMap<NodeId, IncomingSnapshot>>,
     pub(crate) spawner: Spawner,
     pub(crate) runtime: tokio::runtime::Handle,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// Index of bootstrap's wake-up in [`Core::kicks`].
+/// Index of bootstrap's wake-up in [`MetadataCore::wakeups`].
 pub(crate) const BOOTSTRAP: usize = 0;
 /// Index of presence's wake-up.
 pub(crate) const PRESENCE: usize = 1;
 /// Index of the leader's duties' wake-up.
 pub(crate) const DUTIES: usize = 2;
 /// How often bootstrap, presence and duties look around without being woken.
-pub(crate) const LOOK_AROUND: Duration = Duration::from_millis(100);
+pub(crate) const TASK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Metadata {
     /// Restores the table from storage and prepares the node's part in the group. Nothing is sent or voted on before [`Self::start`].
@@ -109,50 +109,50 @@ impl Metadata {
     // Boxed, so that crates that await it do not compile openraft once more.
     pub fn open(
         config: Config,
-        editions: Editions,
-        hooks: Arc<dyn Hooks>,
+        generations: DataGenerations,
+        hooks: Arc<dyn MetadataHooks>,
     ) -> BoxFuture<'static, Result<Metadata, OpenError>> {
-        Self::unboxed_open(config, editions, hooks).boxed()
+        Self::unboxed_open(config, generations, hooks).boxed()
     }
 
     async fn unboxed_open(
         config: Config,
-        editions: Editions,
-        hooks: Arc<dyn Hooks>,
+        generations: DataGenerations,
+        hooks: Arc<dyn MetadataHooks>,
     ) -> Result<Metadata, OpenError> {
         config.validate()?;
-        let storage = editions.storage();
+        let storage = generations.storage();
         let wire: Arc<WireSlot> = Arc::default();
         let leader = watch::Sender::new(None);
-        let ledger = Arc::new(SharedLedger::new(Ledger::new(config.lease)));
+        let lease_table = Arc::new(SharedLeaseTable::new(LeaseTable::new(config.lease)));
         let lease = Arc::new(Lease::new());
-        let observer = observer(&config, &wire, &leader, &ledger, &lease);
-        let machine = Machine::open(
+        let observer = observer(&config, &wire, &leader, &lease_table, &lease);
+        let machine = MetadataMachine::open(
             config.node,
             config.incarnation,
-            config.knows,
+            config.max_level,
             storage.state(),
             hooks,
             observer,
         )?;
         lease.applied(machine.table().version(), machine.in_service());
-        if config.knows < Level::EDITIONS {
-            editions.trust();
+        if config.max_level < FeatureLevel::DATA_GENERATIONS {
+            generations.disable_check();
         } else {
             let mut members = machine.members(&config.name);
             if members.is_empty() {
                 members.extend(config.names().into_iter().map(|name| (name, false)));
             }
-            editions.open(&config, members, machine.applied())?;
+            generations.open(&config, members, machine.applied())?;
         }
         // openraft's lease is as long.
-        let following = Arc::new(Following::new(config.election_timeout.1));
-        let log = Log::new(storage.log(), Arc::clone(&following));
+        let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.election_timeout.1));
+        let log = RaftLog::new(storage.log(), Arc::clone(&heartbeat_acker));
         let fresh = log.is_pristine()? && machine.applied().is_none();
-        let network = Network {
+        let network = GroupNetwork {
             wire: Arc::clone(&wire),
-            route: Route::metadata(config.heartbeat * 5),
-            editions: editions.clone(),
+            config: NetworkConfig::metadata(config.heartbeat * 5),
+            generations: generations.clone(),
         };
         let spawner = Spawner::new(config.seed ^ config.node.0);
         let raft = spawner
@@ -165,29 +165,29 @@ impl Metadata {
             ))
             .await;
         let raft = raft.map_err(|error| OpenError::Raft(error.to_string()))?;
-        editions.add_group(METADATA, raft.metrics());
-        let desk = Desk::new(Arc::clone(&ledger));
-        let core = Core {
+        generations.add_group(METADATA, raft.metrics());
+        let batcher = ProposalBatcher::new(Arc::clone(&lease_table));
+        let core = MetadataCore {
             proposer: Proposer::new(config.node, config.incarnation),
             incarnation: AtomicU64::new(config.incarnation.0),
             config,
-            editions,
+            generations,
             raft,
-            following,
+            heartbeat_acker,
             machine,
             lease,
-            ledger,
-            desk,
+            lease_table,
+            batcher,
             wire,
             leader,
-            silent: Mutex::default(),
+            unresponsive_leader: Mutex::default(),
             links: Mutex::default(),
-            kicks: Default::default(),
+            wakeups: Default::default(),
             opened_fresh: AtomicBool::new(fresh),
-            estranged: AtomicBool::new(false),
-            in_doubt: AtomicBool::new(false),
-            hinted: Mutex::default(),
-            refused: Mutex::default(),
+            not_a_member: AtomicBool::new(false),
+            continuity_in_doubt: AtomicBool::new(false),
+            hinted_leader: Mutex::default(),
+            last_join_refusal: Mutex::default(),
             started: AtomicBool::new(false),
             leaving: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
@@ -197,7 +197,7 @@ impl Metadata {
             tasks: Mutex::default(),
         };
         let core = Arc::new(core);
-        core.desk.write_with(core.entry_writer());
+        core.batcher.set_writer(core.entry_writer());
         Ok(Metadata { core })
     }
 
@@ -216,23 +216,23 @@ impl Metadata {
         }
         core.wire.set(Some(wire));
         // Of links that were up before that.
-        core.tell_editions();
-        core.start(|core| async move {
+        core.broadcast_generations();
+        core.start_task(|core| async move {
             core.raft.runtime_config().elect(false);
             core.raft.run();
-            if core.editions.takes_part().await {
+            if core.generations.wait_participating().await {
                 core.raft.runtime_config().elect(true);
-                core.kick_all();
+                core.wake_all_tasks();
                 core.renew_lease().await;
             }
         });
-        core.start(|core| async move { core.exchange_editions().await });
+        core.start_task(|core| async move { core.exchange_generations().await });
         if core.config.may_be_copy {
-            core.start(|core| async move { core.ask_for_floors().await });
+            core.start_task(|core| async move { core.catch_up_to_lower_bounds().await });
         }
-        core.start(|core| async move { core.follow_leadership().await });
-        core.start(|core| async move { core.ledger.run().await });
-        core.start(|core| {
+        core.start_task(|core| async move { core.watch_leadership().await });
+        core.start_task(|core| async move { core.lease_table.run().await });
+        core.start_task(|core| {
             let (proposer, leaders, weak) = (
                 Arc::clone(&core.proposer),
                 core.leader.subscribe(),
@@ -240,24 +240,24 @@ impl Metadata {
             );
             let run = proposer.run(
                 leaders,
-                Box::new(move |leader, proposals, landed| {
+                Box::new(move |leader, proposals, on_result| {
                     // Dropping `landed` uncalled is a failure, too.
                     if let Some(core) = weak.upgrade() {
-                        core.send_proposals(leader, proposals, landed);
+                        core.send_proposals(leader, proposals, on_result);
                     }
                 }),
             );
             async move {
                 // Under an incarnation that was there before, proposals would be taken for those
                 // that were made then.
-                if core.editions.takes_part().await {
+                if core.generations.wait_participating().await {
                     run.await;
                 }
             }
         });
-        core.start(|core| async move { core.bootstrap().await });
-        core.start(|core| async move { core.stay_present().await });
-        core.start(|core| async move { core.do_duties().await });
+        core.start_task(|core| async move { core.bootstrap().await });
+        core.start_task(|core| async move { core.maintain_presence().await });
+        core.start_task(|core| async move { core.run_leader_duties().await });
     }
 
     /// The routing table of this node.
@@ -275,9 +275,9 @@ impl Metadata {
     pub fn propose(
         &self,
         command: Command,
-        deadline: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + use<> {
-        let all = self.propose_all(vec![command], deadline);
+        let all = self.propose_all(vec![command], timeout);
         async move {
             let proposed = all.await?.pop();
             proposed.ok_or(ProposeError::Stopped)
@@ -291,20 +291,20 @@ impl Metadata {
     pub fn propose_all(
         &self,
         commands: Vec<Command>,
-        deadline: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<Vec<Proposed>, ProposeError>> + Send + use<> {
         let refused = commands
             .iter()
-            .find_map(|command| self.core.beyond_level(command));
-        let answers = match refused {
-            None => Ok(self.core.proposer.propose(commands, deadline)),
+            .find_map(|command| self.core.check_feature_level(command));
+        let receivers = match refused {
+            None => Ok(self.core.proposer.propose(commands, timeout)),
             Some(refused) => Err(refused),
         };
         let core = Arc::clone(&self.core);
         async move {
             let mut all = Vec::new();
-            for answer in answers? {
-                let proposed = answer.await.unwrap_or(Err(ProposeError::Stopped))?;
+            for receiver in receivers? {
+                let proposed = receiver.await.unwrap_or(Err(ProposeError::Stopped))?;
                 core.machine.table().applied_everywhere(proposed.index);
                 core.wait_applied(proposed.index).await;
                 all.push(proposed);
@@ -323,10 +323,10 @@ impl Metadata {
     }
 
     /// Waits until [`Self::may_route`]; false if it does not come within the deadline.
-    pub async fn wait_routable(&self, deadline: Duration) -> bool {
+    pub async fn wait_routable(&self, timeout: Duration) -> bool {
         let mut changes = self.core.lease.subscribe();
         let routable = changes.wait_for(|_| self.core.lease.is_valid());
-        tokio::time::timeout(deadline, routable)
+        tokio::time::timeout(timeout, routable)
             .await
             .is_ok_and(|result| result.is_ok())
     }
@@ -336,22 +336,22 @@ impl Metadata {
     ///
     /// # Errors
     /// When no leader that is backed by a majority can be asked within the deadline.
-    pub async fn barrier(&self, deadline: Duration) -> Result<u64, ProposeError> {
+    pub async fn barrier(&self, timeout: Duration) -> Result<u64, ProposeError> {
         let core = &self.core;
-        let until = Instant::now() + deadline;
+        let until = Instant::now() + timeout;
         let mut pause = Duration::from_millis(2);
         loop {
             if core.lease.is_valid() {
                 return Ok(core.machine.table().version());
             }
             if Instant::now() >= until {
-                return Err(ProposeError::NoQuorum { waited: deadline });
+                return Err(ProposeError::NoQuorum { waited: timeout });
             }
             let left = until - Instant::now();
             if let Some(index) = core.read_index(left).await {
                 return match tokio::time::timeout_at(until, core.wait_applied(index)).await {
                     Ok(()) => Ok(core.machine.table().version()),
-                    Err(_) => Err(ProposeError::TimedOut { waited: deadline }),
+                    Err(_) => Err(ProposeError::TimedOut { waited: timeout }),
                 };
             }
             tokio::time::sleep(pause.min(left)).await;
@@ -360,8 +360,8 @@ impl Metadata {
     }
 
     /// Waits until the table has applied `index`; false if it has not within the deadline.
-    pub async fn wait_applied(&self, index: u64, deadline: Duration) -> bool {
-        tokio::time::timeout(deadline, self.core.wait_applied(index))
+    pub async fn wait_applied(&self, index: u64, timeout: Duration) -> bool {
+        tokio::time::timeout(timeout, self.core.wait_applied(index))
             .await
             .is_ok()
     }
@@ -388,38 +388,38 @@ impl Metadata {
     /// Comes up again under a new incarnation, after [`Self::is_marked_down`] and when the node has ended all that belonged
     /// to the one before. It must be greater than the one before and be stored first: a later start must be greater still.
     pub fn renew_incarnation(&self, incarnation: Incarnation) {
-        self.core.editions.renew(incarnation);
+        self.core.generations.renew(incarnation);
         self.core
             .incarnation
             .fetch_max(incarnation.0, Ordering::AcqRel);
-        self.core.kicks[PRESENCE].notify_one();
+        self.core.wakeups[PRESENCE].notify_one();
     }
 
     /// The use that this node may make of its data.
     #[must_use]
-    pub fn standing(&self) -> Standing {
-        self.core.editions.standing()
+    pub fn rollback_status(&self) -> RollbackStatus {
+        self.core.generations.rollback_status()
     }
 
-    /// [`Self::standing`], to be waited on. The receiver keeps nothing of this alive.
+    /// [`Self::rollback_status`], to be waited on. The receiver keeps nothing of this alive.
     #[must_use]
-    pub fn standings(&self) -> watch::Receiver<Standing> {
-        self.core.editions.standings()
+    pub fn watch_rollback_status(&self) -> watch::Receiver<RollbackStatus> {
+        self.core.generations.watch_rollback_status()
     }
 
     /// The names of the nodes that this one waits for, since its data may be a copy.
     #[must_use]
-    pub fn awaited(&self) -> Vec<String> {
-        match self.standing() {
-            Standing::Open => self.core.editions.awaited(),
-            Standing::TakesPart | Standing::Older { .. } => Vec::new(),
+    pub fn awaited_peers(&self) -> Vec<String> {
+        match self.rollback_status() {
+            RollbackStatus::Pending => self.core.generations.awaited_peers(),
+            RollbackStatus::Participating | RollbackStatus::RolledBack { .. } => Vec::new(),
         }
     }
 
     /// Waits until the data has all that this node may have promised. That is at once, but for
-    /// [`Config::may_be_copy`].
-    pub async fn data_is_whole(&self) {
-        self.core.editions.is_whole().await;
+    /// [`Config::may_be_restored`].
+    pub async fn wait_data_complete(&self) {
+        self.core.generations.wait_data_complete().await;
     }
 
     /// See [`Editions::accept_loss`].
@@ -427,15 +427,15 @@ impl Metadata {
     /// # Errors
     /// When that cannot be stored.
     pub async fn accept_loss(&self) -> Result<Option<Incarnation>, StorageError> {
-        self.core.editions.accept_loss().await
+        self.core.generations.accept_loss().await
     }
 
-    /// See [`Editions::take_back`].
+    /// See [`Editions::revert`].
     ///
     /// # Errors
     /// When that cannot be stored.
-    pub async fn take_back_editions(&self) -> Result<(), StorageError> {
-        self.core.editions.take_back().await
+    pub async fn revert_generations(&self) -> Result<(), StorageError> {
+        self.core.generations.revert().await
     }
 
     /// Whether to be linked with a peer: one of another cluster is refused.
@@ -455,20 +455,28 @@ impl Metadata {
 
     /// A one-way message on the Raft or Control class.
     pub fn on_message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
-        self.core.message(from, class, &frame);
+        self.core.handle_message(from, class, &frame);
     }
 
     /// A request on the Raft or Control class.
     pub fn on_request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
-        self.serve(from, class, frame, Answer::Transport(reply));
+        self.serve(from, class, frame, ReplySender::Transport(reply));
     }
 
-    pub(crate) fn serve(&self, from: NodeId, class: TrafficClass, frame: Frame, answer: Answer) {
-        match Request::decode(&frame.head, self.core.config.knows) {
-            Ok(request) => self.core.request(from, request, frame.bulk, answer),
+    pub(crate) fn serve(
+        &self,
+        from: NodeId,
+        class: TrafficClass,
+        frame: Frame,
+        reply_to: ReplySender,
+    ) {
+        match Request::decode(&frame.head, self.core.config.max_level) {
+            Ok(request) => self
+                .core
+                .handle_request(from, request, frame.bulk, reply_to),
             Err(error) => {
                 tracing::warn!(%from, ?class, %error, "a request cannot be read");
-                answer.send(&Reply::Failed(error.to_string()));
+                reply_to.send(&Reply::Failed(error.to_string()));
             }
         }
     }
@@ -501,7 +509,8 @@ impl Metadata {
             // Aborted, or ended before.
             drop(task.await);
         }
-        core.ledger.disown(|ledger| ledger.resign());
+        core.lease_table
+            .abort_with(|lease_table| lease_table.resign());
         let raft = core.raft.clone();
         if core
             .spawner
@@ -518,9 +527,9 @@ impl Metadata {
     }
 }
 
-impl Core {
+impl MetadataCore {
     /// Starts a task of the part's life.
-    fn start<F>(self: &Arc<Self>, task: impl FnOnce(Arc<Core>) -> F)
+    fn start_task<F>(self: &Arc<Self>, task: impl FnOnce(Arc<MetadataCore>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -541,9 +550,9 @@ impl Core {
     /// its queue.
     fn entry_writer(
         self: &Arc<Self>,
-    ) -> Box<dyn Fn(Payload, LeaderId, Then<WriteResult>) + Send + Sync> {
+    ) -> Box<dyn Fn(Payload, LeaderId, CallbackResponder<WriteResult>) + Send + Sync> {
         let core = Arc::downgrade(self);
-        Box::new(move |payload, leader, then| {
+        Box::new(move |payload, leader, callback| {
             // Dropping `then` unanswered tells the proposers to ask again.
             let Some(core) = core.upgrade() else { return };
             let raft = core.raft.clone();
@@ -551,22 +560,22 @@ impl Core {
                 if let Err(error) = raft
                     .write(payload)
                     .with_leader(leader)
-                    .responder(then)
+                    .responder(callback)
                     .await
                 {
                     tracing::warn!(%error, "the metadata group takes no more entries");
                 }
             });
-            if in_order::begin(&mut write).is_pending() {
+            if in_order::poll_first(&mut write).is_pending() {
                 drop(core.spawn(write));
             }
         })
     }
 
     /// Why a command may not be proposed yet: the cluster has not come to its level. Most are of the first one, for which the table is not looked at.
-    fn beyond_level(&self, command: &Command) -> Option<ProposeError> {
+    fn check_feature_level(&self, command: &Command) -> Option<ProposeError> {
         let needed = command.level();
-        if needed == Level::FIRST {
+        if needed == FeatureLevel::FIRST {
             return None;
         }
         let level = self.machine.table().read().level();
@@ -591,16 +600,16 @@ impl Core {
     }
 
     /// Waits until kicked, or for a while.
-    pub(crate) async fn look_around(&self, kick: usize) {
+    pub(crate) async fn wait_for_wakeup(&self, wakeup: usize) {
         tokio::select! {
-            () = self.kicks[kick].notified() => {}
-            () = tokio::time::sleep(LOOK_AROUND) => {}
+            () = self.wakeups[wakeup].notified() => {}
+            () = tokio::time::sleep(TASK_POLL_INTERVAL) => {}
         }
     }
 
-    pub(crate) fn kick_all(&self) {
-        for kick in &self.kicks {
-            kick.notify_one();
+    pub(crate) fn wake_all_tasks(&self) {
+        for wakeup in &self.wakeups {
+            wakeup.notify_one();
         }
     }
 }
@@ -610,29 +619,29 @@ fn observer(
     config: &Config,
     wire: &Arc<WireSlot>,
     leader: &watch::Sender<Option<NodeId>>,
-    ledger: &Arc<SharedLedger>,
+    lease_table: &Arc<SharedLeaseTable>,
     lease: &Arc<Lease>,
-) -> Observer {
-    let (wire, leader, ledger, lease) = (
+) -> AppliedObserver {
+    let (wire, leader, lease_table, lease) = (
         Arc::clone(wire),
         leader.subscribe(),
-        Arc::clone(ledger),
+        Arc::clone(lease_table),
         Arc::clone(lease),
     );
     let (me, incarnation) = (config.node, config.incarnation);
     Arc::new(move |id: LogId, in_service: bool| {
-        ledger.with(|ledger| ledger.applied_here(id));
+        lease_table.with(|lease_table| lease_table.applied_here(id));
         lease.applied(id.index, in_service);
         // Sent from here, without waking a task in between: somebody waits for it.
         let to = (*leader.borrow()).filter(|leader| *leader != me);
         if let Some(leader) = to {
-            match (Note::Applied {
+            match (Notification::Applied {
                 incarnation,
                 applied: id.index,
             })
             .encode()
             {
-                Ok(head) => wire.send(leader, TrafficClass::Control, Frame::of_head(head)),
+                Ok(head) => wire.send(leader, TrafficClass::Control, Frame::from_head(head)),
                 Err(error) => tracing::error!(%error, "a report cannot be encoded"),
             }
         }

@@ -1,6 +1,6 @@
 //! openraft's network over the transport: replication with many appends under way, votes, hand-over, snapshots in parts.
 //!
-//! The group's [`Route`] says which classes they take. Appends of one leader to one node are sent
+//! The group's [`NetworkConfig`] says which classes they take. Appends of one leader to one node are sent
 //! in order and answered in order; a failed one ends the stream, and openraft starts the next from
 //! what the node is known to have.
 
@@ -29,26 +29,26 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use warren_model::NodeId;
 use warren_transport::{Frame, RequestError, TrafficClass};
 
-use crate::editions::Editions;
+use crate::editions::DataGenerations;
 use crate::entry::{Malformed, MembershipRecord};
 use crate::machine::SnapshotData;
-use crate::raft::{Entry, EntryPayload, LogId, Member, Types, Vote};
+use crate::raft::{Entry, EntryPayload, LogId, Member, TypeConfig, Vote};
 use crate::wire::{
-    BulkForm, Candidacy, Group, Reply, Request, SnapshotEnd, WireSlot, pack_entries, pack_record,
-    sole_entry,
+    BulkFormat, Candidacy, GroupId, Reply, Request, SnapshotEnd, WireSlot, pack_entries,
+    pack_record, single_entry,
 };
 
 /// Bytes of a snapshot's part: small enough not to hold up what shares the class.
 const PART_BYTES: usize = 256 << 10;
 /// How long a vote may take: it is written down before it is given.
-const VOTE_DEADLINE: Duration = Duration::from_secs(5);
+const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node may take to install a snapshot that it has received.
-const INSTALL_DEADLINE: Duration = Duration::from_secs(60);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How a group's requests travel.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Route {
-    pub(crate) group: Group,
+pub(crate) struct NetworkConfig {
+    pub(crate) group: GroupId,
     /// Heartbeats, votes, hand-over.
     pub(crate) heartbeats: TrafficClass,
     /// Appends.
@@ -63,16 +63,16 @@ pub(crate) struct Route {
     /// Bytes of them, beside the last one.
     pub(crate) append_bytes_max: usize,
     /// How long a heartbeat and the like may take.
-    pub(crate) deadline: Duration,
+    pub(crate) timeout: Duration,
     /// How long an append with entries may take: a large one, or one behind others, takes a while. A lost link ends it at once.
-    pub(crate) append_deadline: Duration,
+    pub(crate) append_timeout: Duration,
 }
 
-impl Route {
+impl NetworkConfig {
     /// The metadata group's.
-    pub(crate) fn metadata(deadline: Duration) -> Self {
+    pub(crate) fn metadata(timeout: Duration) -> Self {
         Self {
-            group: Group::Metadata,
+            group: GroupId::Metadata,
             heartbeats: TrafficClass::Raft,
             appends: TrafficClass::Raft,
             snapshots: TrafficClass::Control,
@@ -80,34 +80,34 @@ impl Route {
             announces_commits: true,
             appends_max: 64,
             append_bytes_max: usize::MAX,
-            deadline,
-            append_deadline: deadline * 4,
+            timeout,
+            append_timeout: timeout * 4,
         }
     }
 }
 
 /// Makes openraft's connections.
 #[derive(Clone)]
-pub(crate) struct Network {
+pub(crate) struct GroupNetwork {
     pub(crate) wire: Arc<WireSlot>,
-    pub(crate) route: Route,
-    pub(crate) editions: Editions,
+    pub(crate) config: NetworkConfig,
+    pub(crate) generations: DataGenerations,
 }
 
-const NO_BULK: (BulkForm, Bytes) = (BulkForm::Packed, Bytes::new());
+const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
 
 /// The connection to one node.
 #[derive(Clone)]
-pub(crate) struct Connection {
-    network: Network,
+pub(crate) struct GroupConnection {
+    network: GroupNetwork,
     to: NodeId,
 }
 
-impl RaftNetworkFactory<Types> for Network {
-    type Network = Connection;
+impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
+    type Network = GroupConnection;
 
-    async fn new_client(&mut self, to: NodeId, _: &Member) -> Connection {
-        Connection {
+    async fn new_client(&mut self, to: NodeId, _: &Member) -> GroupConnection {
+        GroupConnection {
             network: self.clone(),
             to,
         }
@@ -116,7 +116,7 @@ impl RaftNetworkFactory<Types> for Network {
 
 /// Why a request got no usable reply.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum RaftRpcError {
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error(transparent)]
@@ -124,54 +124,64 @@ enum Failure {
     #[error("the node answered: {0}")]
     Failed(String),
     #[error("the node's answer does not fit the question")]
-    Unfit,
+    UnexpectedReply,
 }
 
-impl From<Failure> for RPCError<Types> {
-    fn from(failure: Failure) -> Self {
+impl From<RaftRpcError> for RPCError<TypeConfig> {
+    fn from(failure: RaftRpcError) -> Self {
         match failure {
             // openraft waits before it tries again.
-            Failure::Request(RequestError::Unreachable)
-            | Failure::Failed(_)
-            | Failure::Unfit
-            | Failure::Malformed(_) => RPCError::Unreachable(Unreachable::new(&failure)),
-            Failure::Request(
+            RaftRpcError::Request(RequestError::Unreachable)
+            | RaftRpcError::Failed(_)
+            | RaftRpcError::UnexpectedReply
+            | RaftRpcError::Malformed(_) => RPCError::Unreachable(Unreachable::new(&failure)),
+            RaftRpcError::Request(
                 RequestError::LinkLost | RequestError::TimedOut | RequestError::Refused,
             ) => RPCError::Network(NetworkError::new(&failure)),
         }
     }
 }
 
-impl Connection {
-    fn ask(
+impl GroupConnection {
+    fn send_request(
         &self,
         class: TrafficClass,
         request: &Request,
-        (form, bulk): (BulkForm, Bytes),
-        deadline: Duration,
-    ) -> impl Future<Output = Result<Reply, Failure>> + Send + use<> {
-        let sent = self.network.route.group.head(request, form).map(|head| {
-            self.network
-                .wire
-                .request(self.to, class, Frame { head, bulk }, deadline)
-        });
+        (format, bulk): (BulkFormat, Bytes),
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Reply, RaftRpcError>> + Send + use<> {
+        let sent = self
+            .network
+            .config
+            .group
+            .encode_head(request, format)
+            .map(|head| {
+                self.network
+                    .wire
+                    .request(self.to, class, Frame { head, bulk }, timeout)
+            });
         async move {
             match Reply::decode(&sent?.await?.head)? {
-                Reply::Failed(why) => Err(Failure::Failed(why)),
+                Reply::Failed(why) => Err(RaftRpcError::Failed(why)),
                 reply => Ok(reply),
             }
         }
     }
 
-    async fn ask_vote(&self, candidacy: Request) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let Network {
-            route, editions, ..
+    async fn request_vote(
+        &self,
+        candidacy: Request,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let GroupNetwork {
+            config,
+            generations,
+            ..
         } = &self.network;
         // A candidate counts its own vote, which a floor may forbid.
-        let reply = match editions.refusal(route.group.number(), &candidacy) {
+        let reply = match generations.refusal(config.group.number(), &candidacy) {
             Some(refusal) => refusal,
             None => {
-                self.ask(route.heartbeats, &candidacy, NO_BULK, VOTE_DEADLINE)
+                self.send_request(config.heartbeats, &candidacy, NO_BULK, VOTE_TIMEOUT)
                     .await?
             }
         };
@@ -185,7 +195,7 @@ impl Connection {
                 last.map(LogId::from),
                 granted,
             )),
-            _ => Err(Failure::Unfit.into()),
+            _ => Err(RaftRpcError::UnexpectedReply.into()),
         }
     }
 
@@ -193,57 +203,60 @@ impl Connection {
     /// it must not overtake.
     fn append(
         &self,
-        rpc: AppendEntriesRequest<Types>,
+        rpc: AppendEntriesRequest<TypeConfig>,
         first: bool,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<Types>, RPCError<Types>>> + Send + use<>
-    {
-        let route = self.network.route;
-        let (class, deadline) = match (rpc.entries.is_empty(), first) {
-            (true, true) => (route.heartbeats, route.deadline),
+    ) -> impl Future<Output = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>>
+    + Send
+    + use<> {
+        let config = self.network.config;
+        let (class, timeout) = match (rpc.entries.is_empty(), first) {
+            (true, true) => (config.heartbeats, config.timeout),
             // Behind others on a class of bulk it takes as long as they do.
-            (true, false) if route.heartbeats == route.appends => (route.appends, route.deadline),
-            (true, false) | (false, true | false) => (route.appends, route.append_deadline),
+            (true, false) if config.heartbeats == config.appends => {
+                (config.appends, config.timeout)
+            }
+            (true, false) | (false, true | false) => (config.appends, config.append_timeout),
         };
         let request = Request::Append {
             vote: rpc.vote.into(),
             previous: rpc.prev_log_id.map(Into::into),
             committed: rpc.leader_commit.map(Into::into),
         };
-        let bulk = match (route.group, sole_entry(&rpc.entries)) {
-            (Group::Shard(_), Some(bulk)) => Ok((BulkForm::Sole, bulk)),
-            (Group::Shard(_), None) | (Group::Metadata, Some(_) | None) => {
-                pack_entries(&rpc.entries).map(|bulk| (BulkForm::Packed, bulk))
+        let bulk = match (config.group, single_entry(&rpc.entries)) {
+            (GroupId::Shard(_), Some(bulk)) => Ok((BulkFormat::Single, bulk)),
+            (GroupId::Shard(_), None) | (GroupId::Metadata, Some(_) | None) => {
+                pack_entries(&rpc.entries).map(|bulk| (BulkFormat::Packed, bulk))
             }
         };
-        let asked = bulk.map(|bulk| self.ask(class, &request, bulk, deadline));
+        let response = bulk.map(|bulk| self.send_request(class, &request, bulk, timeout));
         async move {
-            match asked.map_err(Failure::from)?.await? {
+            match response.map_err(RaftRpcError::from)?.await? {
                 Reply::Appended => Ok(AppendEntriesResponse::Success),
                 Reply::AppendedUpTo(id) => {
                     Ok(AppendEntriesResponse::PartialSuccess(id.map(Into::into)))
                 }
                 Reply::Conflict => Ok(AppendEntriesResponse::Conflict),
                 Reply::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
-                _ => Err(Failure::Unfit.into()),
+                _ => Err(RaftRpcError::UnexpectedReply.into()),
             }
         }
     }
 }
 
-type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// A stream of appends: what comes in, and what is under way.
-struct Appends<S> {
-    connection: Connection,
+struct AppendStream<S> {
+    connection: GroupConnection,
     input: Option<S>,
     first: bool,
-    flights: FuturesOrdered<BoxFuture<'static, (AppendResult, usize)>>,
+    in_flight: FuturesOrdered<BoxFuture<'static, (AppendResult, usize)>>,
     /// Bytes of entries in `flights`.
-    flying: usize,
+    in_flight_bytes: usize,
 }
 
 /// Bytes of the entries of an append.
-fn bytes_of(entries: &[Entry]) -> usize {
+fn payload_bytes(entries: &[Entry]) -> usize {
     let bytes = |entry: &Entry| match &entry.payload {
         EntryPayload::Normal(payload) => payload.bytes().len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
@@ -251,46 +264,46 @@ fn bytes_of(entries: &[Entry]) -> usize {
     entries.iter().map(bytes).sum()
 }
 
-impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin + Send> Appends<S> {
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + Send> AppendStream<S> {
     async fn next(mut self) -> Option<(AppendResult, Option<Self>)> {
         loop {
-            let route = self.connection.network.route;
-            let room =
-                self.flights.len() < route.appends_max && self.flying < route.append_bytes_max;
+            let config = self.connection.network.config;
+            let has_room = self.in_flight.len() < config.appends_max
+                && self.in_flight_bytes < config.append_bytes_max;
             tokio::select! {
                 biased;
-                Some((result, bytes)) = self.flights.next(), if !self.flights.is_empty() => {
-                    self.flying -= bytes;
-                    let goes_on = matches!(result, Ok(Ok(_)));
-                    return Some((result, goes_on.then_some(self)));
+                Some((result, bytes)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    self.in_flight_bytes -= bytes;
+                    let continues = matches!(result, Ok(Ok(_)));
+                    return Some((result, continues.then_some(self)));
                 }
-                Some(request) = async { self.input.as_mut()?.next().await.or_else(|| { self.input = None; None }) }, if room && self.input.is_some() => {
+                Some(request) = async { self.input.as_mut()?.next().await.or_else(|| { self.input = None; None }) }, if has_room && self.input.is_some() => {
                     let (previous, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
                     let first = std::mem::take(&mut self.first);
-                    if request.entries.is_empty() && !first && !route.announces_commits {
+                    if request.entries.is_empty() && !first && !config.announces_commits {
                         continue;
                     }
-                    let bytes = bytes_of(&request.entries);
-                    self.flying += bytes;
+                    let bytes = payload_bytes(&request.entries);
+                    self.in_flight_bytes += bytes;
                     let append = self.connection.append(request, first);
-                    self.flights.push_back(Box::pin(async move {
+                    self.in_flight.push_back(Box::pin(async move {
                         (append.await.map(|appended| appended.into_stream_result(previous, last)), bytes)
                     }));
                 }
-                else => if self.flights.is_empty() && self.input.is_none() { return None },
+                else => if self.in_flight.is_empty() && self.input.is_none() { return None },
             }
         }
     }
 }
 
-impl RaftNetworkV2<Types> for Connection {
+impl RaftNetworkV2<TypeConfig> for GroupConnection {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<Types>,
+        rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.append(rpc, true).await
     }
 
@@ -298,16 +311,16 @@ impl RaftNetworkV2<Types> for Connection {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<TypeConfig>>>
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let appends = Appends {
+        let appends = AppendStream {
             connection: self.clone(),
             input: Some(input),
             first: true,
-            flights: FuturesOrdered::new(),
-            flying: 0,
+            in_flight: FuturesOrdered::new(),
+            in_flight_bytes: 0,
         };
         let results =
             futures::stream::unfold(
@@ -319,27 +332,27 @@ impl RaftNetworkV2<Types> for Connection {
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<Types>,
+        rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(Request::Vote(candidacy(&rpc))).await
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.request_vote(Request::Vote(candidacy(&rpc))).await
     }
 
     async fn pre_vote(
         &mut self,
-        rpc: VoteRequest<Types>,
+        rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(Request::PreVote(candidacy(&rpc))).await
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.request_vote(Request::PreVote(candidacy(&rpc))).await
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<CommittedLeaderIdOf<Types>, NodeId, Member, SnapshotData>,
+        snapshot: Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let (to, last) = (self.to, snapshot.meta.last_log_id.map(|id| id.index));
         tracing::debug!(%to, last, "a view of the state is sent");
         let sent = tokio::select! {
@@ -355,20 +368,20 @@ impl RaftNetworkV2<Types> for Connection {
 
     async fn transfer_leader(
         &mut self,
-        rpc: TransferLeaderRequest<Types>,
+        rpc: TransferLeaderRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = Request::Transfer {
             from: (*rpc.from_leader()).into(),
             to: *rpc.to_node_id(),
             last: rpc.last_log_id().copied().map(Into::into),
         };
         match self
-            .ask(
-                self.network.route.heartbeats,
+            .send_request(
+                self.network.config.heartbeats,
                 &request,
                 NO_BULK,
-                self.network.route.deadline * 2,
+                self.network.config.timeout * 2,
             )
             .await?
         {
@@ -385,12 +398,12 @@ impl RaftNetworkV2<Types> for Connection {
                     actual: actual.map(Into::into),
                 }))
             }
-            _ => Err(Failure::Unfit.into()),
+            _ => Err(RaftRpcError::UnexpectedReply.into()),
         }
     }
 }
 
-fn candidacy(rpc: &VoteRequest<Types>) -> Candidacy {
+fn candidacy(rpc: &VoteRequest<TypeConfig>) -> Candidacy {
     Candidacy {
         vote: rpc.vote.into(),
         last: rpc.last_log_id.map(Into::into),
@@ -398,30 +411,30 @@ fn candidacy(rpc: &VoteRequest<Types>) -> Candidacy {
     }
 }
 
-impl Connection {
+impl GroupConnection {
     /// Sends a view of the state in parts, each after the one before was taken.
     async fn send_snapshot(
         &self,
         vote: Vote,
-        snapshot: Snapshot<CommittedLeaderIdOf<Types>, NodeId, Member, SnapshotData>,
-    ) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
-        let broken = |why: &dyn std::fmt::Display| {
-            RPCError::from(Failure::Malformed(Malformed::new("snapshot", why)))
+        snapshot: Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, SnapshotData>,
+    ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let malformed = |why: &dyn std::fmt::Display| {
+            RPCError::from(RaftRpcError::Malformed(Malformed::new("snapshot", why)))
         };
-        let view = match snapshot.snapshot {
-            SnapshotData::View(view) => view,
-            SnapshotData::Coming(view) => view.await.map_err(|e| broken(&e))?,
+        let scan = match snapshot.snapshot {
+            SnapshotData::Scan(scan) => scan,
+            SnapshotData::PendingScan(scan) => scan.await.map_err(|e| malformed(&e))?,
             SnapshotData::Durable | SnapshotData::Received(_) | SnapshotData::Staged => {
-                return Err(broken(&"it is no view that can be sent"));
+                return Err(malformed(&"it is no view that can be sent"));
             }
         };
-        let route = self.network.route;
+        let config = self.network.config;
         let transfer = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let (mut digest, mut bulk, mut number) = (blake3::Hasher::new(), Vec::new(), 0u64);
-        for record in view {
+        for record in scan {
             let (key, value) =
-                record.map_err(|e| Failure::Malformed(Malformed::new("state", e)))?;
-            pack_record(&key, &value, &mut bulk).map_err(Failure::from)?;
+                record.map_err(|e| RaftRpcError::Malformed(Malformed::new("state", e)))?;
+            pack_record(&key, &value, &mut bulk).map_err(RaftRpcError::from)?;
             if bulk.len() >= PART_BYTES {
                 digest.update(&bulk);
                 let request = Request::Snapshot {
@@ -430,16 +443,16 @@ impl Connection {
                     end: None,
                 };
                 match self
-                    .ask(
-                        route.snapshots,
+                    .send_request(
+                        config.snapshots,
                         &request,
-                        (BulkForm::Packed, std::mem::take(&mut bulk).into()),
-                        route.append_deadline * 2,
+                        (BulkFormat::Packed, std::mem::take(&mut bulk).into()),
+                        config.append_timeout * 2,
                     )
                     .await?
                 {
                     Reply::SnapshotPart => number += 1,
-                    _ => return Err(Failure::Unfit.into()),
+                    _ => return Err(RaftRpcError::UnexpectedReply.into()),
                 }
             }
         }
@@ -451,20 +464,20 @@ impl Connection {
             digest: *digest.finalize().as_bytes(),
         };
         match self
-            .ask(
-                route.snapshots,
+            .send_request(
+                config.snapshots,
                 &Request::Snapshot {
                     transfer,
                     number,
                     end: Some(end),
                 },
-                (BulkForm::Packed, bulk.into()),
-                INSTALL_DEADLINE,
+                (BulkFormat::Packed, bulk.into()),
+                INSTALL_TIMEOUT,
             )
             .await?
         {
             Reply::Snapshot { vote } => Ok(SnapshotResponse::new(vote.into())),
-            _ => Err(Failure::Unfit.into()),
+            _ => Err(RaftRpcError::UnexpectedReply.into()),
         }
     }
 }

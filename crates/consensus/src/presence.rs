@@ -8,27 +8,27 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use warren_model::command::NodeUp;
-use warren_model::{Command, Incarnation, NodeId, Outcome};
+use warren_model::{Command, CommandOutcome, Incarnation, NodeId};
 use warren_transport::PeerAddress;
 
-use crate::editions::Standing;
-use crate::metadata::{Core, PRESENCE};
+use crate::editions::RollbackStatus;
+use crate::metadata::{MetadataCore, PRESENCE};
 use crate::wire::Request;
 
-const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node that leaves waits for the cluster to take note.
-const LEAVE_DEADLINE: Duration = Duration::from_secs(2);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node that comes up again and again waits longer each time: from the first pause, doubled, up to the last.
 const FLAP_PAUSE_MIN: Duration = Duration::from_millis(250);
 const FLAP_PAUSE_MAX: Duration = Duration::from_secs(8);
-const FLAP_MEMORY: Duration = Duration::from_secs(60);
+const FLAP_WINDOW: Duration = Duration::from_secs(60);
 
-impl Core {
+impl MetadataCore {
     /// Keeps this node up in the table and the transport informed. Ends when the node leaves.
-    pub(crate) async fn stay_present(self: Arc<Self>) {
+    pub(crate) async fn maintain_presence(self: Arc<Self>) {
         let mut known_peers = Vec::new();
         let mut known_cluster = None;
-        let mut ups: VecDeque<Instant> = VecDeque::new();
+        let mut recent_ups: VecDeque<Instant> = VecDeque::new();
         while !self.leaving.load(Ordering::Acquire) {
             let peers = self.peers();
             if peers != known_peers {
@@ -49,39 +49,43 @@ impl Core {
                 }
                 known_cluster = Some(cluster);
             }
-            if let Some(up) = self.due_up() {
-                if !self.may_come_up().await {
+            if let Some(up) = self.pending_node_up() {
+                if !self.may_propose_node_up().await {
                     continue;
                 }
                 let now = Instant::now();
-                ups.retain(|at| now - *at < FLAP_MEMORY);
-                if !ups.is_empty() {
-                    let doublings = u32::try_from(ups.len() - 1).unwrap_or(u32::MAX).min(16);
+                recent_ups.retain(|at| now - *at < FLAP_WINDOW);
+                if !recent_ups.is_empty() {
+                    let doublings = u32::try_from(recent_ups.len() - 1)
+                        .unwrap_or(u32::MAX)
+                        .min(16);
                     tokio::time::sleep((FLAP_PAUSE_MIN * 2u32.pow(doublings)).min(FLAP_PAUSE_MAX))
                         .await;
                 }
-                if self.come_up(up).await {
-                    ups.push_back(Instant::now());
+                if self.propose_node_up(up).await {
+                    recent_ups.push_back(Instant::now());
                 }
             }
-            self.look_around(PRESENCE).await;
+            self.wait_for_wakeup(PRESENCE).await;
         }
     }
 
     /// Waits for the others' word on this node's data, and tells them of its editions from then on.
-    pub(crate) async fn exchange_editions(&self) {
-        let keeps = |node| {
+    pub(crate) async fn exchange_generations(&self) {
+        let should_retain = |node| {
             let table = self.machine.table().read();
             table.cluster().is_none()
                 || table.node(node).is_some()
                 || self.links.lock().contains_key(&node)
         };
-        self.editions.exchange(|| self.tell_editions(), keeps).await;
+        self.generations
+            .exchange(|| self.broadcast_generations(), should_retain)
+            .await;
     }
 
-    pub(crate) fn tell_editions(&self) {
-        for (node, note) in self.editions.notes() {
-            self.tell(node, &note);
+    pub(crate) fn broadcast_generations(&self) {
+        for (node, notification) in self.generations.outgoing_reports() {
+            self.send_notification(node, &notification);
         }
     }
 
@@ -92,9 +96,10 @@ impl Core {
         let mut peers: BTreeMap<String, String> = BTreeMap::new();
         {
             let metrics = self.raft.metrics();
-            let now = metrics.borrow_watched();
+            let latest = metrics.borrow_watched();
             peers.extend(
-                now.membership_config
+                latest
+                    .membership_config
                     .nodes()
                     .map(|(_, member)| (member.name.clone(), member.address.clone())),
             );
@@ -104,17 +109,17 @@ impl Core {
                 .table()
                 .read()
                 .nodes()
-                .map(|known| (known.name.clone(), known.address.clone())),
+                .map(|record| (record.name.clone(), record.address.clone())),
         );
-        if let Some(hint) = &*self.hinted.lock() {
+        if let Some(hint) = &*self.hinted_leader.lock() {
             peers
                 .entry(hint.name.clone())
                 .or_insert_with(|| hint.address.clone());
         }
-        let known = peers
+        let from_cluster = peers
             .into_iter()
             .map(|(name, address)| PeerAddress { name, address });
-        let mut all: Vec<PeerAddress> = known.collect();
+        let mut all: Vec<PeerAddress> = from_cluster.collect();
         let configured = self.config.seeds.iter();
         let others = configured.filter(|seed| !all.contains(seed)).cloned();
         all.extend(others.collect::<Vec<_>>());
@@ -129,12 +134,12 @@ impl Core {
     pub(crate) fn is_marked_down(&self) -> bool {
         let target = self.target_incarnation();
         let table = self.machine.table().read();
-        let known = table.node(self.me());
-        known.is_some_and(|known| known.has_ended(target))
+        let record = table.node(self.me());
+        record.is_some_and(|record| record.has_ended(target))
     }
 
     /// The command that brings this node up as it is now, if the table shows it otherwise and it may come up.
-    fn due_up(&self) -> Option<NodeUp> {
+    fn pending_node_up(&self) -> Option<NodeUp> {
         let up = NodeUp {
             node: self.me(),
             name: self.config.name.clone(),
@@ -144,32 +149,32 @@ impl Core {
             incarnation: self.target_incarnation(),
         };
         (*self.leader.borrow())?;
-        if self.editions.standing() != Standing::TakesPart {
+        if self.generations.rollback_status() != RollbackStatus::Participating {
             return None;
         }
         let table = self.machine.table().read();
         table.cluster()?;
         let due = match table.node(self.me()) {
             None => true,
-            Some(known) if known.incarnation < up.incarnation => true,
+            Some(record) if record.incarnation < up.incarnation => true,
             // Marked down: its owner renews the incarnation first.
-            Some(known) if known.incarnation > up.incarnation || !known.up => false,
-            Some(known) => {
-                (&known.name, &known.address, &known.amqp, &known.http)
+            Some(record) if record.incarnation > up.incarnation || !record.up => false,
+            Some(record) => {
+                (&record.name, &record.address, &record.amqp, &record.http)
                     != (&up.name, &up.address, &up.amqp, &up.http)
             }
         };
         due.then_some(up)
     }
 
-    async fn come_up(&self, up: NodeUp) -> bool {
+    async fn propose_node_up(&self, up: NodeUp) -> bool {
         let incarnation = up.incarnation;
-        match self.propose(Command::NodeUp(up), PROPOSE_DEADLINE).await {
-            Some(Outcome::Refused(refusal)) => {
+        match self.propose(Command::NodeUp(up), PROPOSE_TIMEOUT).await {
+            Some(CommandOutcome::Refused(refusal)) => {
                 tracing::warn!(node = %self.config.name, why = %refusal.text, "may not come up yet");
                 false
             }
-            Some(Outcome::Done | Outcome::Retry | Outcome::Queue { .. }) => {
+            Some(CommandOutcome::Done | CommandOutcome::Retry | CommandOutcome::Queue { .. }) => {
                 tracing::info!(node = %self.config.name, incarnation = incarnation.0, "is up");
                 true
             }
@@ -178,9 +183,13 @@ impl Core {
     }
 
     /// Proposes a command of the node itself; none if it was not answered in time.
-    pub(crate) async fn propose(&self, command: Command, deadline: Duration) -> Option<Outcome> {
-        let answer = self.proposer.propose([command], deadline).pop()?;
-        let proposed = answer.await.ok()?.inspect_err(|error| tracing::debug!(node = %self.config.name, %error, "a proposal was not answered")).ok()?;
+    pub(crate) async fn propose(
+        &self,
+        command: Command,
+        timeout: Duration,
+    ) -> Option<CommandOutcome> {
+        let receiver = self.proposer.propose([command], timeout).pop()?;
+        let proposed = receiver.await.ok()?.inspect_err(|error| tracing::debug!(node = %self.config.name, %error, "a proposal was not answered")).ok()?;
         self.wait_applied(proposed.index).await;
         Some(proposed.outcome)
     }
@@ -190,33 +199,33 @@ impl Core {
         if self.leaving.swap(true, Ordering::AcqRel) {
             return;
         }
-        self.kick_all();
+        self.wake_all_tasks();
         self.lease.release();
-        let is_up = self.editions.standing() == Standing::TakesPart
+        let is_up = self.generations.rollback_status() == RollbackStatus::Participating
             && self
                 .machine
                 .table()
                 .read()
                 .node(self.me())
-                .is_some_and(|known| known.up);
+                .is_some_and(|record| record.up);
         if is_up && self.leader.borrow().is_some() {
             let down = Command::NodeDown {
                 node: self.me(),
                 incarnation: self.target_incarnation(),
             };
-            self.propose(down, LEAVE_DEADLINE).await;
+            self.propose(down, LEAVE_TIMEOUT).await;
         }
         if *self.leader.borrow() == Some(self.me()) {
             self.hand_over().await;
         }
         let leader = *self.leader.borrow();
         if let Some(leader) = leader.filter(|leader| *leader != self.me()) {
-            self.ask(
+            self.send_request(
                 leader,
                 &Request::Release {
                     incarnation: self.config.incarnation,
                 },
-                LEAVE_DEADLINE / 4,
+                LEAVE_TIMEOUT / 4,
             )
             .await;
         }
@@ -242,21 +251,21 @@ impl Core {
     /// The voter that has most of the log, of those heard of lately.
     fn successor(&self) -> Option<NodeId> {
         let metrics = self.raft.metrics();
-        let now = metrics.borrow_watched().clone();
-        let replicated = now.replication?;
-        let heard_of = |node: NodeId| {
-            self.ledger
-                .with(|ledger| ledger.seen(node))
+        let latest = metrics.borrow_watched().clone();
+        let replicated = latest.replication?;
+        let seen_recently = |node: NodeId| {
+            self.lease_table
+                .with(|ledger| ledger.last_seen(node))
                 .is_some_and(|at| at.elapsed() < self.config.lease)
         };
-        let candidates = now
+        let candidates = latest
             .membership_config
             .voter_ids()
-            .filter(|voter| *voter != self.me() && heard_of(*voter));
+            .filter(|voter| *voter != self.me() && seen_recently(*voter));
         let with_log = candidates
             .filter_map(|voter| Some((replicated.get(&voter).copied().flatten()?.index, voter)));
         let (index, to) = with_log.max()?;
         // A hand-over to one that lags would leave the group without a leader for a while.
-        (Some(index) == now.last_log_index).then_some(to)
+        (Some(index) == latest.last_log_index).then_some(to)
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
-use warren_model::{Command, Incarnation, NodeId, Outcome};
+use warren_model::{Command, CommandOutcome, Incarnation, NodeId};
 
 use crate::config::ProposeError;
 use crate::dedup::WINDOW;
@@ -24,12 +24,12 @@ use crate::entry::{Decision, Proposal};
 /// Proposals in one batch at most: a batch becomes part of one entry, whose commands are numbered with 16 bits.
 const BATCH_MAX: usize = 512;
 /// Batches under way at once.
-const FLIGHTS_MAX: usize = 16;
+const IN_FLIGHT_MAX: usize = 16;
 /// Pauses before the line is sent again: first and longest.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_millis(2);
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// How often deadlines are looked at.
-const DEADLINE_STEP: Duration = Duration::from_millis(20);
+const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A command that was committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,18 +37,18 @@ pub struct Proposed {
     /// The log index at which it was applied.
     pub index: u64,
     /// The result of applying it.
-    pub outcome: Outcome,
+    pub outcome: CommandOutcome,
 }
 
 /// The answer that a proposal's caller waits for.
-pub(crate) type Answer = oneshot::Receiver<Result<Proposed, ProposeError>>;
+pub(crate) type ProposalReceiver = oneshot::Receiver<Result<Proposed, ProposeError>>;
 
 /// The outcome of each proposal of a batch, or why there is no answer.
-pub(crate) type Landing = Result<Vec<Decision>, Failed>;
+pub(crate) type BatchResult = Result<Vec<Decision>, BatchError>;
 
 /// Why there is no answer to a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Failed {
+pub(crate) enum BatchError {
     /// No leader has got it, nor ever will.
     NotSent,
     /// A leader may have it in its log.
@@ -56,8 +56,8 @@ pub(crate) enum Failed {
 }
 
 /// Sends a batch to a leader within the call, so that batches arrive in order as far as they arrive, and calls back once.
-pub(crate) type Send = Box<
-    dyn Fn(NodeId, Vec<Proposal>, Box<dyn FnOnce(Landing) + std::marker::Send>)
+pub(crate) type SendBatch = Box<
+    dyn Fn(NodeId, Vec<Proposal>, Box<dyn FnOnce(BatchResult) + std::marker::Send>)
         + std::marker::Send
         + Sync,
 >;
@@ -66,60 +66,60 @@ pub(crate) type Send = Box<
 pub(crate) struct Proposer {
     node: NodeId,
     incarnation: Incarnation,
-    line: Mutex<Line>,
+    queue: Mutex<ProposalQueue>,
     /// Held while batches are taken from the line and sent, so that they are sent in order.
     sending: Mutex<()>,
     /// Wakes the task.
     wake: Notify,
 }
 
-struct Line {
+struct ProposalQueue {
     next: u64,
-    open: VecDeque<Open>,
+    pending: VecDeque<PendingProposal>,
     /// All below this have been sent in this round.
     sent: u64,
     /// Counts how often the line was sent from its beginning.
     round: u64,
     /// The node to send to; none before the start, after the end, and while no leader is known.
     leader: Option<NodeId>,
-    send: Option<Arc<Send>>,
+    send: Option<Arc<SendBatch>>,
     /// Nothing is sent before this.
     resume: Option<Instant>,
-    pause: Duration,
-    flights: usize,
+    backoff: Duration,
+    in_flight: usize,
     stopped: bool,
 }
 
 #[derive(Debug)]
-struct Open {
+struct PendingProposal {
     sequence: u64,
     command: Command,
     proposed: Instant,
     deadline: Instant,
     /// In how many batches it went that a leader may have got.
-    exposed: u32,
+    possible_deliveries: u32,
     /// None once answered.
-    answer: Option<oneshot::Sender<Result<Proposed, ProposeError>>>,
+    result_tx: Option<oneshot::Sender<Result<Proposed, ProposeError>>>,
 }
 
 impl Proposer {
     pub(crate) fn new(node: NodeId, incarnation: Incarnation) -> Arc<Self> {
-        let line = Line {
+        let queue = ProposalQueue {
             next: 1,
-            open: VecDeque::new(),
+            pending: VecDeque::new(),
             sent: 0,
             round: 0,
             leader: None,
             send: None,
             resume: None,
-            pause: PAUSE_MIN,
-            flights: 0,
+            backoff: BACKOFF_MIN,
+            in_flight: 0,
             stopped: false,
         };
         Arc::new(Self {
             node,
             incarnation,
-            line: Mutex::new(line),
+            queue: Mutex::new(queue),
             sending: Mutex::default(),
             wake: Notify::new(),
         })
@@ -129,50 +129,50 @@ impl Proposer {
     pub(crate) fn propose(
         self: &Arc<Self>,
         commands: impl IntoIterator<Item = Command>,
-        deadline: Duration,
-    ) -> Vec<Answer> {
+        timeout: Duration,
+    ) -> Vec<ProposalReceiver> {
         let now = Instant::now();
-        let mut line = self.line.lock();
-        let mut answers = Vec::new();
+        let mut queue = self.queue.lock();
+        let mut receivers = Vec::new();
         for command in commands {
-            let (answer, receiver) = oneshot::channel();
-            answers.push(receiver);
-            if line.stopped {
+            let (result_tx, receiver) = oneshot::channel();
+            receivers.push(receiver);
+            if queue.stopped {
                 // Nobody can have given up waiting yet.
-                drop(answer.send(Err(ProposeError::Stopped)));
+                drop(result_tx.send(Err(ProposeError::Stopped)));
                 continue;
             }
-            let sequence = line.next;
-            line.next += 1;
-            line.open.push_back(Open {
+            let sequence = queue.next;
+            queue.next += 1;
+            queue.pending.push_back(PendingProposal {
                 sequence,
                 command,
                 proposed: now,
-                deadline: now + deadline,
-                exposed: 0,
-                answer: Some(answer),
+                deadline: now + timeout,
+                possible_deliveries: 0,
+                result_tx: Some(result_tx),
             });
         }
-        let is_first = line.open.len() == answers.len();
-        drop(line);
+        let is_first = queue.pending.len() == receivers.len();
+        drop(queue);
         self.send_waiting();
         if is_first {
             // The task sleeps while the line is empty.
             self.wake.notify_one();
         }
-        answers
+        receivers
     }
 
     /// Answers everything in line, and everything that comes, with [`ProposeError::Stopped`].
     pub(crate) fn stop(&self) {
-        let mut line = self.line.lock();
-        line.stopped = true;
-        for open in line.open.drain(..) {
-            if let Some(answer) = open.answer {
-                drop(answer.send(Err(ProposeError::Stopped)));
+        let mut queue = self.queue.lock();
+        queue.stopped = true;
+        for pending in queue.pending.drain(..) {
+            if let Some(result_tx) = pending.result_tx {
+                drop(result_tx.send(Err(ProposeError::Stopped)));
             }
         }
-        drop(line);
+        drop(queue);
         self.wake.notify_one();
     }
 
@@ -180,28 +180,28 @@ impl Proposer {
     pub(crate) async fn run(
         self: Arc<Self>,
         mut leaders: watch::Receiver<Option<NodeId>>,
-        send: Send,
+        send: SendBatch,
     ) {
-        self.line.lock().send = Some(Arc::new(send));
+        self.queue.lock().send = Some(Arc::new(send));
         loop {
             let now = Instant::now();
             let leader = *leaders.borrow_and_update();
             self.expire(now);
             let next = {
-                let mut line = self.line.lock();
-                if line.stopped {
+                let mut queue = self.queue.lock();
+                if queue.stopped {
                     return;
                 }
-                if line.leader != leader {
-                    line.leader = leader;
-                    line.start_over(None);
+                if queue.leader != leader {
+                    queue.leader = leader;
+                    queue.start_over(None);
                 }
-                if line.resume.is_some_and(|at| at <= now) {
-                    line.resume = None;
+                if queue.resume.is_some_and(|at| at <= now) {
+                    queue.resume = None;
                 }
-                let deadlines = now + DEADLINE_STEP;
-                (!line.open.is_empty())
-                    .then(|| line.resume.map_or(deadlines, |at| at.min(deadlines)))
+                let deadlines = now + DEADLINE_CHECK_INTERVAL;
+                (!queue.pending.is_empty())
+                    .then(|| queue.resume.map_or(deadlines, |at| at.min(deadlines)))
             };
             self.send_waiting();
             tokio::select! {
@@ -218,58 +218,58 @@ impl Proposer {
         let _in_order = self.sending.lock();
         loop {
             let (send, leader, round, batch) = {
-                let mut line = self.line.lock();
+                let mut queue = self.queue.lock();
                 let (Some(send), Some(leader), None) =
-                    (line.send.clone(), line.leader, line.resume)
+                    (queue.send.clone(), queue.leader, queue.resume)
                 else {
                     return;
                 };
-                if line.flights >= FLIGHTS_MAX {
+                if queue.in_flight >= IN_FLIGHT_MAX {
                     return;
                 }
-                let Some(batch) = line.next_batch(self.node, self.incarnation) else {
+                let Some(batch) = queue.next_batch(self.node, self.incarnation) else {
                     return;
                 };
-                line.flights += 1;
-                (send, leader, line.round, batch)
+                queue.in_flight += 1;
+                (send, leader, queue.round, batch)
             };
             let sequences: Vec<u64> = batch.iter().map(|proposal| proposal.sequence).collect();
-            let flight = Flight {
+            let flight = InFlightBatch {
                 proposer: Arc::clone(self),
                 round,
-                landed: false,
+                completed: false,
             };
             send(
                 leader,
                 batch,
-                Box::new(move |landing| flight.land(&sequences, landing)),
+                Box::new(move |result| flight.complete(&sequences, result)),
             );
         }
     }
 
     /// Answers those whose time is over.
     fn expire(&self, now: Instant) {
-        let mut line = self.line.lock();
-        line.open.retain_mut(|open| {
-            if open.deadline > now {
+        let mut queue = self.queue.lock();
+        queue.pending.retain_mut(|pending| {
+            if pending.deadline > now {
                 return true;
             }
-            let waited = open.deadline - open.proposed;
-            let error = if open.exposed > 0 {
+            let waited = pending.deadline - pending.proposed;
+            let error = if pending.possible_deliveries > 0 {
                 ProposeError::TimedOut { waited }
             } else {
                 ProposeError::NoQuorum { waited }
             };
-            if let Some(answer) = open.answer.take() {
-                drop(answer.send(Err(error)));
+            if let Some(result_tx) = pending.result_tx.take() {
+                drop(result_tx.send(Err(error)));
             }
             false
         });
-        line.trim();
+        queue.trim();
     }
 }
 
-impl Line {
+impl ProposalQueue {
     /// Everything is to be sent again, after a pause or at once.
     fn start_over(&mut self, resume: Option<Instant>) {
         self.round += 1;
@@ -280,23 +280,25 @@ impl Line {
     /// The next proposals to send, if any may be.
     fn next_batch(&mut self, node: NodeId, incarnation: Incarnation) -> Option<Vec<Proposal>> {
         self.trim();
-        let answered_below = self.open.front()?.sequence;
-        let from = self.open.partition_point(|open| open.sequence < self.sent);
+        let completed_below = self.pending.front()?.sequence;
+        let from = self
+            .pending
+            .partition_point(|pending| pending.sequence < self.sent);
         let batch: Vec<Proposal> = self
-            .open
+            .pending
             .iter_mut()
             .skip(from)
-            .take_while(|open| open.sequence < answered_below + WINDOW)
-            .filter(|open| open.answer.is_some())
+            .take_while(|pending| pending.sequence < completed_below + WINDOW)
+            .filter(|pending| pending.result_tx.is_some())
             .take(BATCH_MAX)
-            .map(|open| {
-                open.exposed += 1;
+            .map(|pending| {
+                pending.possible_deliveries += 1;
                 Proposal {
                     node,
                     incarnation,
-                    sequence: open.sequence,
-                    answered_below,
-                    command: open.command.clone(),
+                    sequence: pending.sequence,
+                    completed_below,
+                    command: pending.command.clone(),
                 }
             })
             .collect();
@@ -305,25 +307,25 @@ impl Line {
     }
 
     /// Gives the answers of a batch out; false if the line must be sent again from its first unanswered proposal.
-    fn take_decisions(&mut self, sequences: &[u64], result: Landing) -> bool {
+    fn take_decisions(&mut self, sequences: &[u64], result: BatchResult) -> bool {
         let results = match result {
             Ok(results) if results.len() == sequences.len() => results,
-            Err(Failed::NotSent) => {
+            Err(BatchError::NotSent) => {
                 for sequence in sequences {
-                    if let Some(open) = self.find(*sequence) {
-                        open.exposed -= 1;
+                    if let Some(pending) = self.find(*sequence) {
+                        pending.possible_deliveries -= 1;
                     }
                 }
                 return false;
             }
-            Ok(_) | Err(Failed::Unknown) => return false,
+            Ok(_) | Err(BatchError::Unknown) => return false,
         };
         let mut complete = true;
         for (sequence, decided) in sequences.iter().zip(results) {
-            let Some(open) = self.find(*sequence) else {
+            let Some(pending) = self.find(*sequence) else {
                 continue;
             };
-            let answer = match decided {
+            let response = match decided {
                 Decision::Done { index, outcome } => Ok(Proposed { index, outcome }),
                 Decision::Early => {
                     complete = false;
@@ -333,73 +335,80 @@ impl Line {
                     why: "a later start of this node proposes under its identity".into(),
                 }),
             };
-            if let Some(waiting) = open.answer.take() {
+            if let Some(waiting) = pending.result_tx.take() {
                 // The caller may have gone; what it proposed is done all the same.
-                drop(waiting.send(answer));
+                drop(waiting.send(response));
             }
         }
         self.trim();
         complete
     }
 
-    fn find(&mut self, sequence: u64) -> Option<&mut Open> {
-        let at = self.open.partition_point(|open| open.sequence < sequence);
-        self.open
+    fn find(&mut self, sequence: u64) -> Option<&mut PendingProposal> {
+        let at = self
+            .pending
+            .partition_point(|pending| pending.sequence < sequence);
+        self.pending
             .get_mut(at)
-            .filter(|open| open.sequence == sequence)
+            .filter(|pending| pending.sequence == sequence)
     }
 
     /// Forgets answered proposals at the front.
     fn trim(&mut self) {
-        while self.open.front().is_some_and(|open| open.answer.is_none()) {
-            self.open.pop_front();
+        while self
+            .pending
+            .front()
+            .is_some_and(|pending| pending.result_tx.is_none())
+        {
+            self.pending.pop_front();
         }
     }
 }
 
 /// A batch under way. One that is dropped has failed.
-struct Flight {
+struct InFlightBatch {
     proposer: Arc<Proposer>,
     round: u64,
-    landed: bool,
+    completed: bool,
 }
 
-impl Flight {
-    fn land(mut self, sequences: &[u64], landing: Landing) {
-        self.landed = true;
-        self.end(sequences, landing);
+impl InFlightBatch {
+    fn complete(mut self, sequences: &[u64], result: BatchResult) {
+        self.completed = true;
+        self.end(sequences, result);
     }
 
-    fn end(&self, sequences: &[u64], landing: Landing) {
+    fn end(&self, sequences: &[u64], result: BatchResult) {
         let proposer = &self.proposer;
-        let mut line = proposer.line.lock();
-        line.flights -= 1;
-        let decided = line.take_decisions(sequences, landing);
-        let (waits, again) = (
-            line.open
+        let mut queue = proposer.queue.lock();
+        queue.in_flight -= 1;
+        let decided = queue.take_decisions(sequences, result);
+        let (has_unsent, must_resend) = (
+            queue
+                .pending
                 .back()
-                .is_some_and(|open| open.sequence >= line.sent),
-            !decided && self.round == line.round,
+                .is_some_and(|pending| pending.sequence >= queue.sent),
+            !decided && self.round == queue.round,
         );
         if decided {
-            line.pause = PAUSE_MIN;
-        } else if again {
-            let pause = line.pause;
-            line.pause = (pause * 2).min(PAUSE_MAX);
-            line.start_over(Some(Instant::now() + pause));
+            queue.backoff = BACKOFF_MIN;
+        } else if must_resend {
+            let backoff = queue.backoff;
+            queue.backoff = (backoff * 2).min(BACKOFF_MAX);
+            queue.start_over(Some(Instant::now() + backoff));
         }
-        drop(line);
+        drop(queue);
         // Sending from here could turn one failure into the next within one call: that is left to the task.
-        if waits || again {
+        if has_unsent || must_resend {
             proposer.wake.notify_one();
         }
     }
 }
 
-impl Drop for Flight {
+impl Drop for InFlightBatch {
     fn drop(&mut self) {
-        if !self.landed {
-            self.end(&[], Err(Failed::Unknown));
+        if !self.completed {
+            self.end(&[], Err(BatchError::Unknown));
         }
     }
 }

@@ -11,33 +11,33 @@ use bytes::Bytes;
 use openraft_rt::deterministic_rng::DeterministicRng;
 use warren_model::NodeId;
 
-use crate::entry::Applied;
-use crate::machine::Machine;
-use crate::runtime::Patient;
+use crate::entry::EntryResults;
+use crate::machine::MetadataMachine;
+use crate::runtime::MinTimeoutRuntime;
 
 /// The runtime: tokio with seeded randomness.
-pub(crate) type Runtime = DeterministicRng<Patient>;
+pub(crate) type Runtime = DeterministicRng<MinTimeoutRuntime>;
 /// The Raft group.
-pub(crate) type Raft = openraft::Raft<Types, Machine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, MetadataMachine>;
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
 pub(crate) type Entry = openraft::Entry<LeaderId, EntryPayload>;
 pub(crate) type EntryPayload = openraft::EntryPayload<Payload, NodeId, Member>;
 pub(crate) type Membership = openraft::Membership<NodeId, Member>;
-pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
-pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
+pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type MetricsReceiver =
-    openraft::type_config::alias::WatchReceiverOf<Types, openraft::RaftMetrics<Types>>;
-pub(crate) type WriteResult = openraft::raft::ClientWriteResult<Types>;
+    openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
+pub(crate) type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 
 /// openraft's parameters for the metadata group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Types;
+pub(crate) struct TypeConfig;
 
-impl openraft::RaftTypeConfig for Types {
+impl openraft::RaftTypeConfig for TypeConfig {
     type D = Payload;
-    type R = Applied;
+    type R = EntryResults;
     type NodeId = NodeId;
     type Node = Member;
     type Term = u64;
@@ -47,7 +47,7 @@ impl openraft::RaftTypeConfig for Types {
     type Entry = Entry;
     type AsyncRuntime = Runtime;
     type Responder<T>
-        = Then<T>
+        = CallbackResponder<T>
     where
         T: Send + 'static;
     type Batch<T>
@@ -79,7 +79,7 @@ impl Payload {
     }
 
     /// The payload that follows a stored entry's header.
-    pub(crate) fn of_stored(stored: Bytes, header: usize) -> Self {
+    pub(crate) fn from_stored(stored: Bytes, header: usize) -> Self {
         Self {
             bytes: stored.slice(header..),
             stored: Some(stored),
@@ -140,15 +140,17 @@ pub(crate) struct Member {
 }
 
 /// Answers a write right where it is applied, without waking a task in between.
-pub(crate) struct Then<T>(Box<dyn FnOnce(T) + Send>);
+pub(crate) struct CallbackResponder<T>(Box<dyn FnOnce(T) + Send>);
 
-impl<T> Then<T> {
-    pub(crate) fn new(then: impl FnOnce(T) + Send + 'static) -> Self {
-        Self(Box::new(then))
+impl<T> CallbackResponder<T> {
+    pub(crate) fn new(callback: impl FnOnce(T) + Send + 'static) -> Self {
+        Self(Box::new(callback))
     }
 }
 
-impl<T: Send + 'static> openraft::raft::responder::Responder<Types, T> for Then<T> {
+impl<T: Send + 'static> openraft::raft::responder::Responder<TypeConfig, T>
+    for CallbackResponder<T>
+{
     fn on_complete(self, result: T) {
         (self.0)(result);
     }

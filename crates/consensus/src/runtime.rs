@@ -12,18 +12,18 @@ use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioRuntime};
 
 /// openraft waits for everything at least so long.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Tokio's runtime.
-pub(crate) struct Patient(TokioRuntime);
+pub(crate) struct MinTimeoutRuntime(TokioRuntime);
 
-impl fmt::Debug for Patient {
+impl fmt::Debug for MinTimeoutRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl AsyncRuntime for Patient {
+impl AsyncRuntime for MinTimeoutRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -41,7 +41,7 @@ impl AsyncRuntime for Patient {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(PATIENCE), future)
+        TokioRuntime::timeout(duration.max(MIN_TIMEOUT), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -14,13 +14,13 @@ use warren_model::{Incarnation, NodeId};
 use warren_transport::{Frame, Hello, TrafficClass};
 
 use crate::entry::{Malformed, Proposal};
-use crate::ledger::{NoGrant, NodeState};
+use crate::ledger::{AppliedReport, LeaseRefusal};
 use crate::log::METADATA;
-use crate::metadata::{BOOTSTRAP, Core};
+use crate::metadata::{BOOTSTRAP, MetadataCore};
 use crate::serve_raft;
-use crate::wire::{Answer, Note, Reply, Request, unpack_entries};
+use crate::wire::{Notification, Reply, ReplySender, Request, unpack_entries};
 
-impl Core {
+impl MetadataCore {
     pub(crate) fn admit(&self, peer: &Hello) -> Result<(), String> {
         let (ours, level) = {
             let table = self.machine.table().read();
@@ -41,31 +41,31 @@ impl Core {
 
     pub(crate) fn link_up(self: &Arc<Self>, peer: &Hello) {
         self.links.lock().insert(peer.node, peer.clone());
-        if let Some(note) = self.editions.link_up(peer) {
-            self.tell(peer.node, &note);
+        if let Some(notification) = self.generations.link_up(peer) {
+            self.send_notification(peer.node, &notification);
         }
-        self.kick_all();
+        self.wake_all_tasks();
         // openraft pauses between attempts at a node that cannot be reached; now it can.
         let (core, node) = (Arc::clone(self), peer.node);
         drop(self.spawn(async move { core.raft.trigger().reset_backoff([node]).await }));
     }
 
     pub(crate) fn link_down(&self, peer: &Hello) {
-        self.editions.link_down(peer.node);
+        self.generations.link_down(peer.node);
         self.links.lock().remove(&peer.node);
         self.snapshots.lock().remove(&peer.node);
     }
 
-    pub(crate) fn message(&self, from: NodeId, class: TrafficClass, frame: &Frame) {
-        match Note::decode(&frame.head) {
-            Ok(Note::Applied {
+    pub(crate) fn handle_message(&self, from: NodeId, class: TrafficClass, frame: &Frame) {
+        match Notification::decode(&frame.head) {
+            Ok(Notification::Applied {
                 incarnation,
                 applied,
             }) => {
-                self.ledger.answer_due(|ledger| {
-                    ledger.report(
+                self.lease_table.release_with(|lease_table| {
+                    lease_table.report(
                         from,
-                        NodeState {
+                        AppliedReport {
                             incarnation,
                             applied,
                         },
@@ -73,9 +73,9 @@ impl Core {
                     )
                 });
             }
-            Ok(Note::Editions { own, yours }) => {
-                if let Some(note) = self.editions.hear(from, own, yours) {
-                    self.tell(from, &note);
+            Ok(Notification::Generations { own, yours }) => {
+                if let Some(notification) = self.generations.handle_report(from, own, yours) {
+                    self.send_notification(from, &notification);
                 }
             }
             Err(error) => tracing::warn!(%from, ?class, %error, "a message cannot be read"),
@@ -83,32 +83,32 @@ impl Core {
     }
 
     /// Sends a message that may be lost.
-    pub(crate) fn tell(&self, node: NodeId, note: &Note) {
-        match note.encode() {
+    pub(crate) fn send_notification(&self, node: NodeId, notification: &Notification) {
+        match notification.encode() {
             Ok(head) => self
                 .wire
-                .send(node, TrafficClass::Control, Frame::of_head(head)),
+                .send(node, TrafficClass::Control, Frame::from_head(head)),
             Err(error) => tracing::error!(%error, "a message cannot be encoded"),
         }
     }
 
-    pub(crate) fn request(
+    pub(crate) fn handle_request(
         self: &Arc<Self>,
         from: NodeId,
         request: Request,
         bulk: Bytes,
-        answer: Answer,
+        reply_to: ReplySender,
     ) {
-        if request.asks_for_promise() {
+        if request.is_raft_request() {
             // Weakly: this holds what the request may wait in.
             let core = Arc::downgrade(self);
-            self.editions.enter(from, move || {
+            self.generations.enter(from, move || {
                 if let Some(core) = core.upgrade() {
-                    core.serve_request(from, request, bulk, answer);
+                    core.serve_request(from, request, bulk, reply_to);
                 }
             });
         } else {
-            self.serve_request(from, request, bulk, answer);
+            self.serve_request(from, request, bulk, reply_to);
         }
     }
 
@@ -117,16 +117,16 @@ impl Core {
         from: NodeId,
         request: Request,
         bulk: Bytes,
-        answer: Answer,
+        reply_to: ReplySender,
     ) {
         if self.stopped.load(Ordering::Acquire) {
             // Dropping the answer tells the requester that none will come.
             return;
         }
-        if let Some(refusal) = self.editions.refusal(METADATA, &request) {
-            return answer.send(&refusal);
+        if let Some(refusal) = self.generations.refusal(METADATA, &request) {
+            return reply_to.send(&refusal);
         }
-        let (raft, following) = (self.raft.clone(), Arc::clone(&self.following));
+        let (raft, acker) = (self.raft.clone(), Arc::clone(&self.heartbeat_acker));
         match request {
             Request::Append {
                 vote,
@@ -135,121 +135,134 @@ impl Core {
             } => match unpack_entries(bulk) {
                 Ok(entries) => {
                     let rpc = serve_raft::append_request(vote, previous, committed, entries);
-                    self.answer_in_order(serve_raft::append(raft, following, rpc), answer);
+                    self.reply_in_order(serve_raft::append(raft, acker, rpc), reply_to);
                 }
-                Err(error) => answer.send(&Reply::Failed(error.to_string())),
+                Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
             Request::Vote(candidacy) => {
-                self.answer_in_order(serve_raft::vote(raft, following, candidacy, false), answer)
+                self.reply_in_order(serve_raft::vote(raft, acker, candidacy, false), reply_to)
             }
             Request::PreVote(candidacy) => {
-                self.answer_in_order(serve_raft::vote(raft, following, candidacy, true), answer)
+                self.reply_in_order(serve_raft::vote(raft, acker, candidacy, true), reply_to)
             }
             Request::Transfer { from, to, last } => {
                 let rpc = serve_raft::transfer_request(from, to, last);
-                self.answer_in_order(serve_raft::transfer(raft, following, rpc), answer);
+                self.reply_in_order(serve_raft::transfer(raft, acker, rpc), reply_to);
             }
             Request::Snapshot {
                 transfer,
                 number,
                 end,
-            } => self.take_snapshot_part(from, transfer, number, end, bulk, answer),
-            Request::Propose { proposals } => self.take_proposals(from, proposals, answer),
+            } => self.handle_snapshot_part(from, transfer, number, end, bulk, reply_to),
+            Request::Propose { proposals } => self.handle_proposals(from, proposals, reply_to),
             Request::Renew {
                 incarnation,
                 applied,
-            } => answer.send(&self.renew(
+            } => reply_to.send(&self.handle_renew(
                 from,
-                NodeState {
+                AppliedReport {
                     incarnation,
                     applied,
                 },
             )),
             Request::Release { incarnation } => {
-                self.release(from, incarnation);
-                answer.send(&Reply::Done);
+                self.handle_release(from, incarnation);
+                reply_to.send(&Reply::Done);
             }
-            Request::ReadIndex => answer.send(&self.answered_index()),
-            Request::ComeUp => answer.send(&self.may_other_come_up(from)),
-            Request::Reaches => {
+            Request::ReadIndex => reply_to.send(&self.handle_read_index()),
+            Request::NodeUpCheck => reply_to.send(&self.handle_node_up_check(from)),
+            Request::Positions => {
                 let core = Arc::clone(self);
                 drop(self.spawn(async move {
-                    let reply = |reaches| Reply::Reaches(reaches, core.members());
+                    let reply = |positions| Reply::Positions(positions, core.members());
                     let failed = |error: std::io::Error| Reply::Failed(error.to_string());
-                    answer.send(&core.reaches().await.map_or_else(failed, reply))
+                    reply_to.send(&core.raft_positions().await.map_or_else(failed, reply))
                 }));
             }
-            Request::Probe => answer.send(&self.standing()),
-            Request::Promise { names } => answer.send(&self.promise(from, &names)),
+            Request::Probe => reply_to.send(&self.handle_probe()),
+            Request::BootstrapPromise { names } => {
+                reply_to.send(&self.handle_bootstrap_promise(from, &names))
+            }
             Request::Join { name, address } => {
                 let core = Arc::clone(self);
                 drop(self.spawn(async move {
-                    answer.send(&core.admit_member(from, name, address).await)
+                    reply_to.send(&core.admit_member(from, name, address).await)
                 }));
             }
         }
     }
 
     /// Hands a request to openraft within this call, and awaits its answer elsewhere.
-    fn answer_in_order(&self, reply: impl Future<Output = Reply> + Send + 'static, answer: Answer) {
-        serve_raft::answer_in_order(reply, answer, |rest| drop(self.spawn(rest)));
+    fn reply_in_order(
+        &self,
+        reply: impl Future<Output = Reply> + Send + 'static,
+        reply_to: ReplySender,
+    ) {
+        serve_raft::reply_in_order(reply, reply_to, |rest| drop(self.spawn(rest)));
     }
 
-    fn take_proposals(self: &Arc<Self>, from: NodeId, proposals: Vec<Proposal>, answer: Answer) {
+    fn handle_proposals(
+        self: &Arc<Self>,
+        from: NodeId,
+        proposals: Vec<Proposal>,
+        reply_to: ReplySender,
+    ) {
         if proposals.iter().any(|proposal| proposal.node != from) {
             let error = Malformed::new(
                 "proposals",
                 "they are of another node than the one that sends them",
             );
-            return answer.send(&Reply::Failed(error.to_string()));
+            return reply_to.send(&Reply::Failed(error.to_string()));
         }
         let core = Arc::clone(self);
         let respond = move |results: Option<Vec<_>>| match results {
-            Some(results) => answer.send(&Reply::Proposed { results }),
-            None => answer.send(&Reply::NotLeader {
+            Some(results) => reply_to.send(&Reply::Proposed { results }),
+            None => reply_to.send(&Reply::NotLeader {
                 leader: core.leader_hint(),
             }),
         };
-        self.desk.submit(proposals, Box::new(respond));
+        self.batcher.submit(proposals, Box::new(respond));
     }
 
-    fn renew(&self, node: NodeId, state: NodeState) -> Reply {
+    fn handle_renew(&self, node: NodeId, state: AppliedReport) -> Reply {
         let is_member = {
             let metrics = self.raft.metrics();
-            let now = metrics.borrow_watched();
-            now.committed_membership_config.get_node(&node).is_some()
+            let latest = metrics.borrow_watched();
+            latest.committed_membership_config.get_node(&node).is_some()
         };
         let now = Instant::now();
-        let mut granted = Err(NoGrant::NotLeading);
+        let mut granted = Err(LeaseRefusal::NotLeading);
         let ack = self.quorum_ack();
-        self.ledger.answer_due(|ledger| {
-            granted = ledger.renew(node, state, ack, is_member, now);
-            ledger.expire(now)
+        self.lease_table.release_with(|lease_table| {
+            granted = lease_table.renew(node, state, ack, is_member, now);
+            lease_table.expire(now)
         });
         match granted {
             Ok(grant) => Reply::Granted(grant),
-            Err(NoGrant::NotLeading) => Reply::NotLeader {
+            Err(LeaseRefusal::NotLeading) => Reply::NotLeader {
                 leader: self.leader_hint(),
             },
-            Err(NoGrant::NoQuorum) => {
+            Err(LeaseRefusal::NoQuorum) => {
                 Reply::Refused("no majority has backed this leader of late".into())
             }
-            Err(NoGrant::NotMember) => Reply::NotMember,
+            Err(LeaseRefusal::NotMember) => Reply::NotMember,
         }
     }
 
-    fn release(&self, node: NodeId, incarnation: Incarnation) {
-        self.ledger
-            .answer_due(|ledger| ledger.release(node, incarnation, Instant::now()));
+    fn handle_release(&self, node: NodeId, incarnation: Incarnation) {
+        self.lease_table
+            .release_with(|lease_table| lease_table.release(node, incarnation, Instant::now()));
     }
 
     /// While this node holds its lease as leader, nothing beyond what it has answered can have been answered by another.
-    fn answered_index(&self) -> Reply {
-        self.grant_own();
-        let answered = self
-            .ledger
-            .with(|ledger| ledger.leading().and_then(|_| ledger.answered()));
-        match answered {
+    fn handle_read_index(&self) -> Reply {
+        self.renew_own_lease();
+        let acked_index = self.lease_table.with(|lease_table| {
+            lease_table
+                .leading()
+                .and_then(|_| lease_table.acked_index())
+        });
+        match acked_index {
             Some(index) if self.lease.is_valid() => Reply::Index(index),
             Some(_) | None => Reply::NotLeader {
                 leader: self.leader_hint(),
@@ -257,8 +270,8 @@ impl Core {
         }
     }
 
-    fn may_other_come_up(&self, from: NodeId) -> Reply {
-        if self.may_let_come_up(from) {
+    fn handle_node_up_check(&self, from: NodeId) -> Reply {
+        if self.is_continuity_known(from) {
             Reply::Done
         } else {
             Reply::Refused("whether any node has been up all the time is not known yet".into())
@@ -266,23 +279,23 @@ impl Core {
     }
 
     /// This node's answer to one that belongs to no cluster.
-    fn standing(&self) -> Reply {
+    fn handle_probe(&self) -> Reply {
         let cluster = self
             .machine
             .table()
             .read()
             .cluster()
             .map(|(cluster, _)| cluster);
-        Reply::Standing {
+        Reply::ClusterInfo {
             cluster,
-            fresh: self.may_found(),
+            fresh: self.may_bootstrap(),
             leader: self.leader_hint(),
         }
     }
 
-    fn promise(&self, from: NodeId, names: &[String]) -> Reply {
-        let founder = self.links.lock().get(&from).map(|hello| hello.name.clone());
-        if !self.may_found() {
+    fn handle_bootstrap_promise(&self, from: NodeId, names: &[String]) -> Reply {
+        let requester = self.links.lock().get(&from).map(|hello| hello.name.clone());
+        if !self.may_bootstrap() {
             return Reply::Refused(format!(
                 "node '{}' has belonged to a cluster",
                 self.config.name
@@ -297,13 +310,13 @@ impl Core {
             tracing::error!(%why, "no cluster can be founded");
             return Reply::Refused(why);
         }
-        if founder.as_deref() != names.first().map(String::as_str) {
+        if requester.as_deref() != names.first().map(String::as_str) {
             return Reply::Refused(format!(
                 "the node with the least name, '{}', founds the cluster",
                 names.first().map_or("", String::as_str)
             ));
         }
-        self.kicks[BOOTSTRAP].notify_one();
+        self.wakeups[BOOTSTRAP].notify_one();
         Reply::Done
     }
 }

@@ -18,23 +18,23 @@ use openraft::storage::RaftStateMachine;
 use warren_model::NodeId;
 
 use crate::entry::{LogIdRecord, VoteRecord};
-use crate::following::Following;
+use crate::following::HeartbeatAcker;
 use crate::in_order;
-use crate::raft::{Entry, LogId, Types};
-use crate::wire::{Answer, Candidacy, Reply};
+use crate::raft::{Entry, LogId, TypeConfig};
+use crate::wire::{Candidacy, Reply, ReplySender};
 
-type Raft<M> = openraft::Raft<Types, M>;
+type Raft<M> = openraft::Raft<TypeConfig, M>;
 
 /// Polls once within this call, which hands the request to openraft; what is left to wait for goes to `spawn`.
-pub(crate) fn answer_in_order(
+pub(crate) fn reply_in_order(
     reply: impl Future<Output = Reply> + Send + 'static,
-    answer: Answer,
+    reply_to: ReplySender,
     spawn: impl FnOnce(BoxFuture<'static, ()>),
 ) {
     let mut reply = Box::pin(reply);
-    match in_order::begin(&mut reply) {
-        Poll::Ready(reply) => answer.send(&reply),
-        Poll::Pending => spawn(Box::pin(async move { answer.send(&reply.await) })),
+    match in_order::poll_first(&mut reply) {
+        Poll::Ready(reply) => reply_to.send(&reply),
+        Poll::Pending => spawn(Box::pin(async move { reply_to.send(&reply.await) })),
     }
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn append_request(
     previous: Option<LogIdRecord>,
     committed: Option<LogIdRecord>,
     entries: Vec<Entry>,
-) -> AppendEntriesRequest<Types> {
+) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
         vote: vote.into(),
         prev_log_id: previous.map(LogId::from),
@@ -52,44 +52,44 @@ pub(crate) fn append_request(
     }
 }
 
-pub(crate) async fn append<M: RaftStateMachine<Types>>(
+pub(crate) async fn append<M: RaftStateMachine<TypeConfig>>(
     raft: Raft<M>,
-    following: Arc<Following>,
-    request: AppendEntriesRequest<Types>,
+    acker: Arc<HeartbeatAcker>,
+    request: AppendEntriesRequest<TypeConfig>,
 ) -> Reply {
     let (leader, previous) = (request.vote.leader_id, request.prev_log_id);
-    let is_beat = request.entries.is_empty();
+    let is_heartbeat = request.entries.is_empty();
     let last = request.entries.last().map(|entry| entry.log_id);
     tokio::select! {
         // openraft gets it first, and may answer behind its disk. It need not be heard then.
         biased;
         appended = raft.append_entries(request) => match appended {
             Ok(AppendEntriesResponse::Success) => {
-                following.acknowledged(leader, last.or(previous));
+                acker.record_append_ack(leader, last.or(previous));
                 Reply::Appended
             }
             Ok(AppendEntriesResponse::PartialSuccess(last)) => {
-                following.acknowledged(leader, last);
+                acker.record_append_ack(leader, last);
                 Reply::AppendedUpTo(last.map(Into::into))
             }
             Ok(AppendEntriesResponse::Conflict) => Reply::Conflict,
             Ok(AppendEntriesResponse::HigherVote(vote)) => Reply::HigherVote(vote.into()),
             Err(error) => Reply::Failed(error.to_string()),
         },
-        () = following.tell(leader, previous), if is_beat && !warren_model::planted!(HeartbeatsBehindDisk) => Reply::Appended,
+        () = acker.ack_heartbeat(leader, previous), if is_heartbeat && !warren_model::planted!(HeartbeatsBehindDisk) => Reply::Appended,
     }
 }
 
-pub(crate) async fn vote<M: RaftStateMachine<Types>>(
+pub(crate) async fn vote<M: RaftStateMachine<TypeConfig>>(
     raft: Raft<M>,
-    following: Arc<Following>,
+    acker: Arc<HeartbeatAcker>,
     candidacy: Candidacy,
     is_pre_vote: bool,
 ) -> Reply {
     if candidacy.transfer {
-        following.release(candidacy.vote.term.saturating_sub(1));
+        acker.release(candidacy.vote.term.saturating_sub(1));
     }
-    if is_pre_vote && following.is_resting() {
+    if is_pre_vote && acker.is_in_vote_cooldown() {
         return Reply::Failed("it has voted just now".into());
     }
     let request = VoteRequest {
@@ -120,16 +120,16 @@ pub(crate) fn transfer_request(
     from: VoteRecord,
     to: NodeId,
     last: Option<LogIdRecord>,
-) -> TransferLeaderRequest<Types> {
+) -> TransferLeaderRequest<TypeConfig> {
     TransferLeaderRequest::new(from.into(), to, last.map(LogId::from))
 }
 
-pub(crate) async fn transfer<M: RaftStateMachine<Types>>(
+pub(crate) async fn transfer<M: RaftStateMachine<TypeConfig>>(
     raft: Raft<M>,
-    following: Arc<Following>,
-    request: TransferLeaderRequest<Types>,
+    acker: Arc<HeartbeatAcker>,
+    request: TransferLeaderRequest<TypeConfig>,
 ) -> Reply {
-    following.release(request.from_leader().leader_id.term);
+    acker.release(request.from_leader().leader_id.term);
     match raft.handle_transfer_leader(request).await {
         Ok(Ok(())) => Reply::Transferring,
         Ok(Err(TransferLeaderError::VoteChanged { expected, actual })) => {

@@ -5,8 +5,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use warren_model::{Command, Level, Outcome};
-use warren_routing::{Applied, Table};
+use warren_model::{Command, CommandOutcome, FeatureLevel};
+use warren_routing::{ApplyOutput, Table};
 
 /// Changed records that are told apart; with more of them, all count as changed.
 const RECENT_MAX: usize = 4096;
@@ -31,23 +31,23 @@ struct RecentChanges {
     /// All nodes that route have applied everything up to this entry.
     everywhere: u64,
     /// Any record may have changed up to this entry.
-    any: u64,
+    untracked_through: u64,
     /// Entries since, with the hash of the key of each record that they changed.
     changes: VecDeque<(u64, u64)>,
 }
 
 impl RecentChanges {
-    fn change(&mut self, index: u64, applied: &Applied) {
+    fn record_changes(&mut self, index: u64, applied: &ApplyOutput) {
         if self.changes.len() + applied.changes.len() > RECENT_MAX {
-            self.change_any(index);
+            self.mark_all_changed(index);
             return;
         }
         let keys = applied.changes.iter().map(|change| hash(&change.key));
         self.changes.extend(keys.map(|key| (index, key)));
     }
 
-    fn change_any(&mut self, index: u64) {
-        self.any = index;
+    fn mark_all_changed(&mut self, index: u64) {
+        self.untracked_through = index;
         self.changes.clear();
     }
 
@@ -59,9 +59,10 @@ impl RecentChanges {
         }
     }
 
-    fn has(&self, record: &[u8]) -> bool {
+    fn contains(&self, record: &[u8]) -> bool {
         let is_there = |record: u64| self.changes.iter().any(|(_, key)| *key == record);
-        self.any > self.everywhere || (!self.changes.is_empty() && is_there(hash(record)))
+        self.untracked_through > self.everywhere
+            || (!self.changes.is_empty() && is_there(hash(record)))
     }
 }
 
@@ -75,7 +76,7 @@ impl SharedTable {
     pub(crate) fn new(table: Table) -> Self {
         let version = AtomicU64::new(table.index());
         let mut recent = RecentChanges::default();
-        recent.change_any(table.index());
+        recent.mark_all_changed(table.index());
         Self {
             level: AtomicU8::new(table.level().0),
             table: RwLock::new(table),
@@ -92,8 +93,8 @@ impl SharedTable {
 
     /// The cluster's level, without a lock.
     #[must_use]
-    pub fn level(&self) -> Level {
-        Level(self.level.load(Ordering::Acquire))
+    pub fn level(&self) -> FeatureLevel {
+        FeatureLevel(self.level.load(Ordering::Acquire))
     }
 
     /// The table, locked against changes: hold it for as short as can be.
@@ -115,12 +116,12 @@ impl SharedTable {
         &self,
         index: u64,
         commands: &[Command],
-        applied: &mut Applied,
-    ) -> Vec<Outcome> {
+        applied: &mut ApplyOutput,
+    ) -> Vec<CommandOutcome> {
         self.write(|table| {
             let outcomes = table.apply(index, commands, applied);
             // While nobody reads: whoever sees the change finds it here.
-            self.recent.lock().change(index, applied);
+            self.recent.lock().record_changes(index, applied);
             outcomes
         })
     }
@@ -128,7 +129,7 @@ impl SharedTable {
     /// Puts another table in the place of this one.
     pub(crate) fn replace(&self, with: Table) {
         self.write(|table| {
-            self.recent.lock().change_any(with.index());
+            self.recent.lock().mark_all_changed(with.index());
             **table = with;
         });
     }
@@ -142,14 +143,14 @@ impl SharedTable {
     /// does not know it yet. To be asked while the table is read.
     #[must_use]
     pub fn is_known_everywhere(&self, record: &[u8]) -> bool {
-        !self.recent.lock().has(record)
+        !self.recent.lock().contains(record)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_routing::exchange_record;
+    use warren_routing::exchange_record_key;
 
     fn declare(shared: &SharedTable, index: u64, name: &str) {
         let declare = warren_model::command::DeclareExchange {
@@ -165,13 +166,13 @@ mod tests {
             Command::PutVhost { name: "/".into() },
             Command::DeclareExchange(declare),
         ];
-        shared.apply(index, &commands, &mut Applied::default());
+        shared.apply(index, &commands, &mut ApplyOutput::default());
     }
 
     #[test]
-    fn what_changed_is_known_everywhere_by_an_answer_of_its_entry_or_a_later_one() {
+    fn change_is_known_everywhere_after_ack_of_its_entry_or_later() {
         let (shared, record) = (SharedTable::new(Table::new()), |name| {
-            exchange_record("/", name)
+            exchange_record_key("/", name)
         });
         declare(&shared, 1, "a");
         declare(&shared, 2, "b");
@@ -192,8 +193,11 @@ mod tests {
     }
 
     #[test]
-    fn of_many_changes_and_of_another_table_all_counts_as_changed() {
-        let (shared, record) = (SharedTable::new(Table::new()), exchange_record("/", "a"));
+    fn overflow_or_new_table_marks_all_records_changed() {
+        let (shared, record) = (
+            SharedTable::new(Table::new()),
+            exchange_record_key("/", "a"),
+        );
         declare(&shared, 1, "a");
         shared.applied_everywhere(1);
         assert!(shared.is_known_everywhere(&record));
@@ -208,12 +212,12 @@ mod tests {
             shared.is_known_everywhere(&record),
             "no newer than what is known everywhere"
         );
-        let begun = SharedTable::new(shared.read().clone());
+        let restarted = SharedTable::new(shared.read().clone());
         assert!(
-            !begun.is_known_everywhere(&record),
+            !restarted.is_known_everywhere(&record),
             "a node that has just started knows nothing"
         );
-        begun.applied_everywhere(last);
-        assert!(begun.is_known_everywhere(&record));
+        restarted.applied_everywhere(last);
+        assert!(restarted.is_known_everywhere(&record));
     }
 }

@@ -11,20 +11,20 @@ use warren_model::NodeId;
 
 use crate::entry::Malformed;
 use crate::machine::SnapshotData;
-use crate::metadata::Core;
+use crate::metadata::MetadataCore;
 use crate::raft::{LogId, SnapshotMeta};
-use crate::wire::{Answer, Reply, SnapshotEnd, unpack_records};
+use crate::wire::{Reply, ReplySender, SnapshotEnd, unpack_records};
 
 /// A snapshot of which parts have come.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshot {
     transfer: u64,
     next: u64,
     records: Vec<(Bytes, Bytes)>,
     digest: blake3::Hasher,
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     fn new(transfer: u64) -> Self {
         Self {
             transfer,
@@ -34,7 +34,7 @@ impl Incoming {
         }
     }
 
-    fn take(&mut self, transfer: u64, number: u64, bulk: Bytes) -> Result<(), Malformed> {
+    fn add_part(&mut self, transfer: u64, number: u64, bulk: Bytes) -> Result<(), Malformed> {
         if (transfer, number) != (self.transfer, self.next) {
             let why = format!(
                 "part {number} of transfer {transfer} after {} parts of transfer {}",
@@ -62,41 +62,43 @@ impl Incoming {
     }
 }
 
-impl Core {
-    pub(crate) fn take_snapshot_part(
+impl MetadataCore {
+    pub(crate) fn handle_snapshot_part(
         self: &Arc<Self>,
         from: NodeId,
         transfer: u64,
         number: u64,
         end: Option<SnapshotEnd>,
         bulk: Bytes,
-        answer: Answer,
+        reply_to: ReplySender,
     ) {
         let taken = {
             let mut snapshots = self.snapshots.lock();
             let mut incoming = match snapshots.remove(&from) {
                 Some(incoming) if number > 0 => incoming,
-                Some(_) | None => Incoming::new(transfer),
+                Some(_) | None => IncomingSnapshot::new(transfer),
             };
-            incoming.take(transfer, number, bulk).map(|()| match end {
-                Some(end) => Some((incoming, end)),
-                None => {
-                    snapshots.insert(from, incoming);
-                    None
-                }
-            })
+            incoming
+                .add_part(transfer, number, bulk)
+                .map(|()| match end {
+                    Some(end) => Some((incoming, end)),
+                    None => {
+                        snapshots.insert(from, incoming);
+                        None
+                    }
+                })
         };
         match taken {
-            Ok(None) => answer.send(&Reply::SnapshotPart),
+            Ok(None) => reply_to.send(&Reply::SnapshotPart),
             Ok(Some((incoming, end))) => {
                 let core = Arc::clone(self);
-                drop(self.spawn(async move { answer.send(&core.install(incoming, end).await) }));
+                drop(self.spawn(async move { reply_to.send(&core.install(incoming, end).await) }));
             }
-            Err(error) => answer.send(&Reply::Failed(error.to_string())),
+            Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
         }
     }
 
-    async fn install(&self, incoming: Incoming, end: SnapshotEnd) -> Reply {
+    async fn install(&self, incoming: IncomingSnapshot, end: SnapshotEnd) -> Reply {
         let vote = end.vote.into();
         let (meta, records) = match incoming.finish(end) {
             Ok(received) => received,
@@ -148,21 +150,21 @@ mod tests {
     }
 
     #[test]
-    fn parts_come_in_order_and_whole() {
-        let mut incoming = Incoming::new(7);
-        incoming.take(7, 0, part("a")).unwrap();
-        assert!(incoming.take(7, 0, part("a")).is_err());
-        assert!(incoming.take(7, 2, part("c")).is_err());
-        assert!(incoming.take(8, 1, part("b")).is_err());
-        incoming.take(7, 1, part("b")).unwrap();
+    fn out_of_sequence_parts_are_rejected() {
+        let mut incoming = IncomingSnapshot::new(7);
+        incoming.add_part(7, 0, part("a")).unwrap();
+        assert!(incoming.add_part(7, 0, part("a")).is_err());
+        assert!(incoming.add_part(7, 2, part("c")).is_err());
+        assert!(incoming.add_part(8, 1, part("b")).is_err());
+        incoming.add_part(7, 1, part("b")).unwrap();
         let digest = blake3::hash(&[part("a"), part("b")].concat());
         assert_eq!(incoming.finish(end(digest)).unwrap().1.len(), 2);
     }
 
     #[test]
-    fn changed_parts_are_refused() {
-        let mut incoming = Incoming::new(7);
-        incoming.take(7, 0, part("b")).unwrap();
+    fn digest_mismatch_is_rejected() {
+        let mut incoming = IncomingSnapshot::new(7);
+        incoming.add_part(7, 0, part("b")).unwrap();
         assert!(incoming.finish(end(blake3::hash(&part("a")))).is_err());
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
-use warren_model::{Level, NodeId};
+use warren_model::{FeatureLevel, NodeId};
 
-use crate::metadata::Core;
+use crate::metadata::MetadataCore;
 
 /// The metadata group, as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Status {
     /// The first index that is still in this node's log, if anything was purged.
     pub purged_index: Option<u64>,
     /// The cluster's level, which all nodes know.
-    pub level: Level,
+    pub level: FeatureLevel,
     /// Whether this node may route.
     pub has_lease: bool,
     /// The members, by id.
@@ -50,44 +50,45 @@ pub struct MemberStatus {
     /// Whether this node has a link to it; a node has one to itself.
     pub linked: bool,
     /// The newest level that it knows, if it is linked.
-    pub knows: Option<Level>,
+    pub max_level: Option<FeatureLevel>,
     /// How long ago the leader heard of it last; known to the leader only.
     pub last_seen: Option<Duration>,
 }
 
-impl Core {
+impl MetadataCore {
     pub(crate) fn status(&self) -> Status {
         let metrics = self.raft.metrics();
-        let now = metrics.borrow_watched().clone();
-        let mut known: BTreeMap<NodeId, Level> = {
+        let latest = metrics.borrow_watched().clone();
+        let mut levels: BTreeMap<NodeId, FeatureLevel> = {
             let links = self.links.lock();
             links
                 .iter()
                 .map(|(node, peer)| (*node, peer.level))
                 .collect()
         };
-        known.insert(self.me(), self.config.knows);
-        let seen: Vec<Option<Instant>> = self.ledger.with(|ledger| {
-            now.membership_config
+        levels.insert(self.me(), self.config.max_level);
+        let seen: Vec<Option<Instant>> = self.lease_table.with(|lease_table| {
+            latest
+                .membership_config
                 .nodes()
-                .map(|(node, _)| ledger.seen(*node))
+                .map(|(node, _)| lease_table.last_seen(*node))
                 .collect()
         });
         let table = self.machine.table().read();
-        let members = now
+        let members = latest
             .membership_config
             .nodes()
             .zip(seen)
             .map(|((node, member), seen)| MemberStatus {
                 node: *node,
                 name: member.name.clone(),
-                voter: now
+                voter: latest
                     .membership_config
                     .voter_ids()
                     .any(|voter| voter == *node),
-                up: table.node(*node).is_some_and(|known| known.up),
-                linked: known.contains_key(node),
-                knows: known.get(node).copied(),
+                up: table.node(*node).is_some_and(|record| record.up),
+                linked: levels.contains_key(node),
+                max_level: levels.get(node).copied(),
                 last_seen: seen.map(|at| {
                     if *node == self.me() {
                         Duration::ZERO
@@ -101,10 +102,10 @@ impl Core {
             name: self.config.name.clone(),
             cluster: table.cluster().map(|(cluster, _)| cluster),
             leader: *self.leader.borrow(),
-            term: now.current_term,
+            term: latest.current_term,
             applied_index: table.index(),
-            committed_index: now.cluster_committed.map(|id| id.index),
-            purged_index: now.purged.map(|id| id.index),
+            committed_index: latest.cluster_committed.map(|id| id.index),
+            purged_index: latest.purged.map(|id| id.index),
             level: table.level(),
             has_lease: self.lease.is_valid(),
             members: members.collect(),

@@ -1,6 +1,6 @@
 //! The messages between the nodes of a group, and the little that this crate needs of a transport.
 //!
-//! A request's head is a byte with its [`Level`] and a [`Request`] archive, a message's a version byte and a [`Note`], a reply's a [`Reply`]; bulk
+//! A request's head is a byte with its [`Level`] and a [`Request`] archive, a message's a version byte and a [`Notification`], a reply's a [`Reply`]; bulk
 //! carries log entries ([`pack_entries`]) or records of a snapshot ([`pack_record`]). Everything is validated on arrival.
 //! Before the head of a request to a shard's group stand the shard (`u16`, little endian) and a byte that says what its bulk is.
 
@@ -12,13 +12,13 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_model::{Incarnation, Level, NodeId, ShardId};
+use warren_model::{FeatureLevel, Incarnation, NodeId, ShardId};
 use warren_transport::{Frame, PeerAddress, ReplyTo, RequestError, TrafficClass, Transport};
 
-use crate::editions::floors::Reach;
+use crate::editions::floors::RaftPosition;
 use crate::entry::{
     Decision, LogIdRecord, Malformed, MembershipRecord, Proposal, VERSION, VoteRecord,
-    decode_entry, encode_entry, newest, of_level, versioned,
+    decode_entry, encode_entry, required_level, strip_level, strip_version,
 };
 use crate::raft::{Entry, EntryPayload};
 
@@ -32,7 +32,7 @@ pub(crate) trait Wire: Send + Sync + 'static {
         to: NodeId,
         class: TrafficClass,
         frame: Frame,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>>;
     /// The nodes to be linked with.
     fn set_peers(&self, peers: Vec<PeerAddress>);
@@ -67,10 +67,10 @@ impl WireSlot {
         to: NodeId,
         class: TrafficClass,
         frame: Frame,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
         match self.get() {
-            Some(wire) => wire.request(to, class, frame, deadline),
+            Some(wire) => wire.request(to, class, frame, timeout),
             None => Box::pin(std::future::ready(Err(RequestError::Unreachable))),
         }
     }
@@ -88,10 +88,10 @@ impl Wire for Transport {
         to: NodeId,
         class: TrafficClass,
         frame: Frame,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
         let transport = self.clone();
-        Box::pin(async move { transport.request(to, class, frame, deadline).await })
+        Box::pin(async move { transport.request(to, class, frame, timeout).await })
     }
 
     fn set_peers(&self, peers: Vec<PeerAddress>) {
@@ -104,7 +104,7 @@ impl Wire for Transport {
 }
 
 /// Where a reply goes.
-pub(crate) enum Answer {
+pub(crate) enum ReplySender {
     /// Over a transport.
     Transport(ReplyTo),
     /// To whoever stands in for one.
@@ -112,17 +112,17 @@ pub(crate) enum Answer {
     Call(Box<dyn FnOnce(Frame) + Send>),
 }
 
-impl Answer {
+impl ReplySender {
     pub(crate) fn send(self, reply: &Reply) {
         let frame = match reply.encode() {
-            Ok(head) => Frame::of_head(head),
+            Ok(head) => Frame::from_head(head),
             // Dropping the answer tells the requester that none will come.
             Err(error) => return tracing::error!(%error, "a reply cannot be encoded"),
         };
         match self {
-            Answer::Transport(reply_to) => reply_to.send(frame),
+            ReplySender::Transport(reply_to) => reply_to.send(frame),
             #[cfg(test)]
-            Answer::Call(call) => call(frame),
+            ReplySender::Call(call) => call(frame),
         }
     }
 }
@@ -166,18 +166,18 @@ pub(crate) enum Request {
     /// Asks for the receiver's standing. Sent by a node that belongs to no cluster.
     Probe,
     /// May the sending node found a cluster of exactly these nodes?
-    Promise { names: Vec<String> },
+    BootstrapPromise { names: Vec<String> },
     /// The sending node wants to be a member.
     Join { name: String, address: String },
     /// May the sending node, which has started, come up in the table?
-    ComeUp,
-    /// How far has the receiver come in each group? Only to nodes that know [`Level::REACHES`].
-    Reaches,
+    NodeUpCheck,
+    /// How far has the receiver come in each group? Only to nodes that know [`Level::RAFT_POSITIONS`].
+    Positions,
 }
 
 /// The group that a request is for.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Group {
+pub(crate) enum GroupId {
     /// The metadata group.
     Metadata,
     /// A shard's.
@@ -186,41 +186,47 @@ pub(crate) enum Group {
 
 /// The form of the bulk of an append to a shard's group.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum BulkForm {
+pub(crate) enum BulkFormat {
     /// Made by [`pack_entries`].
     Packed,
-    /// Made by [`sole_entry`].
-    Sole,
+    /// Made by [`single_entry`].
+    Single,
 }
 
-impl Group {
+impl GroupId {
     /// The number of its log.
     pub(crate) fn number(self) -> u64 {
         match self {
-            Group::Metadata => crate::log::METADATA,
-            Group::Shard(shard) => crate::log::group_of(shard),
+            GroupId::Metadata => crate::log::METADATA,
+            GroupId::Shard(shard) => crate::log::group_of(shard),
         }
     }
 
     /// A request's head as it goes to this group.
-    pub(crate) fn head(self, request: &Request, form: BulkForm) -> Result<Bytes, Malformed> {
+    pub(crate) fn encode_head(
+        self,
+        request: &Request,
+        format: BulkFormat,
+    ) -> Result<Bytes, Malformed> {
         match self {
-            Group::Metadata => request.encode(),
-            Group::Shard(shard) => {
+            GroupId::Metadata => request.encode(),
+            GroupId::Shard(shard) => {
                 let [low, high] = shard.0.to_le_bytes();
-                request.encode_after(vec![low, high, u8::from(form == BulkForm::Sole)])
+                request.encode_after(vec![low, high, u8::from(format == BulkFormat::Single)])
             }
         }
     }
 
     /// Reads a head that went to a shard's group.
-    pub(crate) fn of_shard(head: &[u8]) -> Result<(ShardId, BulkForm, Request), Malformed> {
-        let Some((&[low, high, form], request)) = head.split_first_chunk::<3>() else {
+    pub(crate) fn decode_shard_head(
+        head: &[u8],
+    ) -> Result<(ShardId, BulkFormat, Request), Malformed> {
+        let Some((&[low, high, format], request)) = head.split_first_chunk::<3>() else {
             return Err(Malformed::new("request", "cut short"));
         };
-        let form = match form {
-            0 => BulkForm::Packed,
-            1 => BulkForm::Sole,
+        let format = match format {
+            0 => BulkFormat::Packed,
+            1 => BulkFormat::Single,
             other => {
                 return Err(Malformed::new(
                     "request",
@@ -229,7 +235,11 @@ impl Group {
             }
         };
         let shard = ShardId(u16::from_le_bytes([low, high]));
-        Ok((shard, form, Request::decode(request, Level::FIRST)?))
+        Ok((
+            shard,
+            format,
+            Request::decode(request, FeatureLevel::FIRST)?,
+        ))
     }
 }
 
@@ -291,7 +301,7 @@ pub(crate) enum Reply {
     /// The answering node does not lead.
     NotLeader { leader: Option<LeaderHint> },
     /// The lease is renewed.
-    Granted(Grant),
+    Granted(LeaseGrant),
     /// The sending node is not a member.
     NotMember,
     /// Done.
@@ -299,7 +309,7 @@ pub(crate) enum Reply {
     /// Up to here.
     Index(u64),
     /// Answer to a probe.
-    Standing {
+    ClusterInfo {
         cluster: Option<u128>,
         fresh: bool,
         leader: Option<LeaderHint>,
@@ -309,7 +319,7 @@ pub(crate) enum Reply {
     /// No, and why; for people.
     Refused(String),
     /// So far, by the number of the group's log.
-    Reaches(Vec<(u64, Reach)>, Members),
+    Positions(Vec<(u64, RaftPosition)>, Members),
 }
 
 /// The members of the metadata group, as a node's log has them.
@@ -322,7 +332,7 @@ pub(crate) struct Members {
 
 /// A renewed lease.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Grant {
+pub(crate) struct LeaseGrant {
     /// Counted from when the request was sent.
     pub(crate) nanos: u64,
     /// The lease holds only for a table that has applied this.
@@ -339,15 +349,15 @@ pub(crate) struct LeaderHint {
 
 /// A one-way message.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
-pub(crate) enum Note {
+pub(crate) enum Notification {
     /// A start of the sending node's process has applied up to here.
     Applied {
         incarnation: Incarnation,
         applied: u64,
     },
     /// Which edition of its own data the sending node has written, and which one of the receiver's
-    /// it knows (see [`crate::editions`]). Only to nodes that know [`Level::EDITIONS`].
-    Editions { own: u64, yours: u64 },
+    /// it knows (see [`crate::generations`]). Only to nodes that know [`Level::DATA_GENERATIONS`].
+    Generations { own: u64, yours: u64 },
 }
 
 macro_rules! versioned_archive {
@@ -360,7 +370,7 @@ macro_rules! versioned_archive {
             }
 
             pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-                rkyv::from_bytes::<Self, rancor::Error>(versioned(bytes, $what)?)
+                rkyv::from_bytes::<Self, rancor::Error>(strip_version(bytes, $what)?)
                     .map_err(|e| Malformed::new($what, e))
             }
         }
@@ -381,13 +391,13 @@ impl Request {
     }
 
     /// Reads one of any level up to `known`.
-    pub(crate) fn decode(bytes: &[u8], known: Level) -> Result<Self, Malformed> {
-        rkyv::from_bytes::<Self, rancor::Error>(of_level(bytes, known, "request")?)
+    pub(crate) fn decode(bytes: &[u8], max_level: FeatureLevel) -> Result<Self, Malformed> {
+        rkyv::from_bytes::<Self, rancor::Error>(strip_level(bytes, max_level, "request")?)
             .map_err(|e| Malformed::new("request", e))
     }
 
     /// Whether the answer binds this node: it says that it has voted, or stored something.
-    pub(crate) fn asks_for_promise(&self) -> bool {
+    pub(crate) fn is_raft_request(&self) -> bool {
         match self {
             Request::Append { .. }
             | Request::Vote(_)
@@ -399,15 +409,15 @@ impl Request {
             | Request::Release { .. }
             | Request::ReadIndex
             | Request::Probe
-            | Request::Promise { .. }
+            | Request::BootstrapPromise { .. }
             | Request::Join { .. }
-            | Request::ComeUp
-            | Request::Reaches => false,
+            | Request::NodeUpCheck
+            | Request::Positions => false,
         }
     }
 
     /// The least level at which the receiver can read it.
-    fn level(&self) -> Level {
+    fn level(&self) -> FeatureLevel {
         match self {
             Request::Append { .. }
             | Request::Vote(_)
@@ -418,17 +428,17 @@ impl Request {
             | Request::Release { .. }
             | Request::ReadIndex
             | Request::Probe
-            | Request::Promise { .. }
-            | Request::Join { .. } => Level::FIRST,
-            Request::Propose { proposals } => newest(proposals),
-            Request::ComeUp => Level::CONTINUITY,
-            Request::Reaches => Level::REACHES,
+            | Request::BootstrapPromise { .. }
+            | Request::Join { .. } => FeatureLevel::FIRST,
+            Request::Propose { proposals } => required_level(proposals),
+            Request::NodeUpCheck => FeatureLevel::CONTINUITY,
+            Request::Positions => FeatureLevel::RAFT_POSITIONS,
         }
     }
 }
 
 versioned_archive!(Reply, "reply");
-versioned_archive!(Note, "message");
+versioned_archive!(Notification, "message");
 
 /// An entry of at least this, stored, stays in the memory that it came in; what else that pins is little.
 const SHARED_BYTES_MIN: usize = 64 << 10;
@@ -452,19 +462,19 @@ pub(crate) fn pack_entries(entries: &[Entry]) -> Result<Bytes, Malformed> {
 pub(crate) fn unpack_entries(mut bulk: Bytes) -> Result<Vec<Entry>, Malformed> {
     let mut entries = Vec::new();
     while !bulk.is_empty() {
-        let cut_short = || Malformed::new("entries", "cut short");
-        let index = bulk.try_get_u64_le().map_err(|_| cut_short())?;
-        let len = bulk.try_get_u32_le().map_err(|_| cut_short())? as usize;
+        let truncated = || Malformed::new("entries", "cut short");
+        let index = bulk.try_get_u64_le().map_err(|_| truncated())?;
+        let len = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
         if bulk.len() < len {
-            return Err(cut_short());
+            return Err(truncated());
         }
-        entries.push(arrived(index, &bulk.split_to(len))?);
+        entries.push(decode_received(index, &bulk.split_to(len))?);
     }
     Ok(entries)
 }
 
 /// An entry out of what arrived.
-fn arrived(index: u64, stored: &Bytes) -> Result<Entry, Malformed> {
+fn decode_received(index: u64, stored: &Bytes) -> Result<Entry, Malformed> {
     let mut entry = decode_entry(index, stored)?;
     if stored.len() < SHARED_BYTES_MIN
         && let EntryPayload::Normal(payload) = &mut entry.payload
@@ -476,15 +486,15 @@ fn arrived(index: u64, stored: &Bytes) -> Result<Entry, Malformed> {
 }
 
 /// The one entry, as bulk that copies nothing: the receiver knows its index from the entry before it.
-pub(crate) fn sole_entry(entries: &[Entry]) -> Option<Bytes> {
+pub(crate) fn single_entry(entries: &[Entry]) -> Option<Bytes> {
     let [entry] = entries else { return None };
     let stored = encode_entry(entry).ok()?;
     (stored.len() >= SHARED_BYTES_MIN).then_some(stored)
 }
 
-/// The entry of a bulk that [`sole_entry`] made.
-pub(crate) fn unpack_sole_entry(index: u64, bulk: &Bytes) -> Result<Entry, Malformed> {
-    arrived(index, bulk)
+/// The entry of a bulk that [`single_entry`] made.
+pub(crate) fn unpack_single_entry(index: u64, bulk: &Bytes) -> Result<Entry, Malformed> {
+    decode_received(index, bulk)
 }
 
 /// Appends a record of a snapshot: `length u32, length u32, key, value`, little endian.
@@ -502,11 +512,11 @@ pub(crate) fn unpack_records(
     records: &mut Vec<(Bytes, Bytes)>,
 ) -> Result<(), Malformed> {
     while !bulk.is_empty() {
-        let cut_short = || Malformed::new("records", "cut short");
-        let key = bulk.try_get_u32_le().map_err(|_| cut_short())? as usize;
-        let value = bulk.try_get_u32_le().map_err(|_| cut_short())? as usize;
+        let truncated = || Malformed::new("records", "cut short");
+        let key = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
+        let value = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
         if bulk.len() < key.saturating_add(value) {
-            return Err(cut_short());
+            return Err(truncated());
         }
         records.push((bulk.split_to(key), bulk.split_to(value)));
     }
@@ -524,7 +534,7 @@ mod tests {
     use crate::raft::{LeaderId, LogId, Payload};
 
     #[test]
-    fn heads_read_back_and_cuts_are_refused() {
+    fn request_head_round_trips_and_rejects_truncation() {
         let vote = VoteRecord {
             term: 3,
             node: NodeId(4),
@@ -540,59 +550,68 @@ mod tests {
             committed: None,
         };
         let bytes = request.encode().unwrap();
-        assert_eq!(Request::decode(&bytes, Level::FIRST).unwrap(), request);
+        assert_eq!(
+            Request::decode(&bytes, FeatureLevel::FIRST).unwrap(),
+            request
+        );
         for cut in 0..bytes.len() {
             assert!(
-                Request::decode(&bytes[..cut], Level::NEWEST).is_err(),
+                Request::decode(&bytes[..cut], FeatureLevel::NEWEST).is_err(),
                 "cut to {cut}"
             );
         }
         let mut newer = bytes.to_vec();
-        newer[0] = Level::NEWEST.0 + 1;
-        assert!(Request::decode(&newer, Level::NEWEST).is_err());
-        let newer = Request::ComeUp.encode().unwrap();
-        assert!(Request::decode(&newer, Level::NEWEST).is_ok());
-        assert!(Request::decode(&newer, Level::FIRST).is_err());
+        newer[0] = FeatureLevel::NEWEST.0 + 1;
+        assert!(Request::decode(&newer, FeatureLevel::NEWEST).is_err());
+        let newer = Request::NodeUpCheck.encode().unwrap();
+        assert!(Request::decode(&newer, FeatureLevel::NEWEST).is_ok());
+        assert!(Request::decode(&newer, FeatureLevel::FIRST).is_err());
     }
 
     /// Nodes of an older release read the first of them.
     #[test]
-    fn golden_notes_never_change() {
-        let applied = Note::Applied {
+    fn notification_encoding_matches_golden_bytes() {
+        let applied = Notification::Applied {
             incarnation: Incarnation(3),
             applied: 9,
         };
-        let editions = Note::Editions { own: 3, yours: 9 };
-        for (note, kind) in [(applied, 0), (editions, 1)] {
+        let generations = Notification::Generations { own: 3, yours: 9 };
+        for (notification, kind) in [(applied, 0), (generations, 1)] {
             let mut golden = [0; 18];
             (golden[0], golden[1], golden[2], golden[10]) = (VERSION, kind, 3, 9);
-            assert_eq!(&note.encode().unwrap()[..], golden);
-            assert_eq!(Note::decode(&golden).unwrap(), note);
+            assert_eq!(&notification.encode().unwrap()[..], golden);
+            assert_eq!(Notification::decode(&golden).unwrap(), notification);
         }
     }
 
     #[test]
-    fn requests_to_a_shard_say_so() {
+    fn shard_request_head_carries_shard_and_format() {
         let request = Request::ReadIndex;
-        let group = Group::Shard(ShardId(0x1234));
-        for form in [BulkForm::Packed, BulkForm::Sole] {
-            let head = group.head(&request, form).unwrap();
+        let group = GroupId::Shard(ShardId(0x1234));
+        for format in [BulkFormat::Packed, BulkFormat::Single] {
+            let head = group.encode_head(&request, format).unwrap();
             assert_eq!(head[..2], [0x34, 0x12]);
             assert_eq!(
-                Group::of_shard(&head).unwrap(),
-                (ShardId(0x1234), form, request.clone())
+                GroupId::decode_shard_head(&head).unwrap(),
+                (ShardId(0x1234), format, request.clone())
             );
             for cut in 0..head.len() {
-                assert!(Group::of_shard(&head[..cut]).is_err(), "cut to {cut}");
+                assert!(
+                    GroupId::decode_shard_head(&head[..cut]).is_err(),
+                    "cut to {cut}"
+                );
             }
         }
-        let mut unknown = group.head(&request, BulkForm::Sole).unwrap().to_vec();
+        let mut unknown = group
+            .encode_head(&request, BulkFormat::Single)
+            .unwrap()
+            .to_vec();
         unknown[2] = 7;
-        assert!(Group::of_shard(&unknown).is_err());
+        assert!(GroupId::decode_shard_head(&unknown).is_err());
     }
 
     #[test]
-    fn a_large_entry_is_neither_copied_when_sent_nor_when_it_has_arrived() {
+    fn large_entry_is_sent_and_received_without_copy() {
         let log_id = LogId::new(
             LeaderId {
                 term: 1,
@@ -603,15 +622,15 @@ mod tests {
         let payload = EntryPayload::Normal(Payload::new(vec![7; SHARED_BYTES_MIN].into()));
         let stored = encode_entry(&Entry { log_id, payload }).unwrap();
         let read = decode_entry(7, &stored).unwrap();
-        let bulk = sole_entry(std::slice::from_ref(&read)).unwrap();
+        let bulk = single_entry(std::slice::from_ref(&read)).unwrap();
         assert_eq!(bulk.as_ptr(), stored.as_ptr());
-        let arrived = unpack_sole_entry(7, &bulk).unwrap();
+        let arrived = unpack_single_entry(7, &bulk).unwrap();
         assert_eq!(format!("{arrived:?}"), format!("{read:?}"));
         assert_eq!(encode_entry(&arrived).unwrap().as_ptr(), bulk.as_ptr());
         let packed = unpack_entries(pack_entries(&[read.clone(), read]).unwrap()).unwrap();
         assert_eq!(encode_entry(&packed[1]).unwrap(), stored);
         let small = decode_entry(7, &stored.slice(..100)).unwrap();
-        assert_eq!(sole_entry(std::slice::from_ref(&small)), None);
+        assert_eq!(single_entry(std::slice::from_ref(&small)), None);
         let small = unpack_entries(pack_entries(&[small]).unwrap()).unwrap();
         let EntryPayload::Normal(payload) = &small[0].payload else {
             panic!("{small:?}")
@@ -624,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn bulks_read_back_and_cuts_are_refused() {
+    fn bulk_round_trips_and_rejects_truncation() {
         let entry = |index, payload| Entry {
             log_id: LogId::new(
                 LeaderId {

@@ -9,21 +9,21 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     PKCS_ED25519,
 };
-use warren_consensus::{Config, Editions, Hooks, Metadata};
-use warren_model::command::{DeclareQueue, Place};
-use warren_model::{Command, Incarnation, NodeId, Outcome, SessionId, ShardId};
+use warren_consensus::{Config, DataGenerations, Metadata, MetadataHooks};
+use warren_model::command::{DeclareQueue, QueueLocation};
+use warren_model::{Command, CommandOutcome, Incarnation, NodeId, SessionId, ShardId};
 use warren_storage::memory::Disk;
 use warren_transport::{
     Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
     TrafficClass, Transport,
 };
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct NoHooks;
 
-impl Hooks for NoHooks {
-    fn applied(&self, _: u64, _: &[warren_routing::Event]) {}
+impl MetadataHooks for NoHooks {
+    fn applied(&self, _: u64, _: &[warren_routing::TableEvent]) {}
 }
 
 struct Forward(Metadata);
@@ -97,7 +97,7 @@ async fn cluster() -> Vec<Node> {
         config.seeds = seeds.clone();
         let metadata = Metadata::open(
             config,
-            Editions::new(Arc::new(Disk::new().open())),
+            DataGenerations::new(Arc::new(Disk::new().open())),
             Arc::new(NoHooks),
         )
         .await
@@ -109,7 +109,7 @@ async fn cluster() -> Vec<Node> {
             incarnation,
             address: seed.address.clone(),
             version: 1,
-            level: warren_model::Level::NEWEST,
+            level: warren_model::FeatureLevel::NEWEST,
         };
         let transport = warren_transport::Config::new(
             seed.address.parse().unwrap(),
@@ -129,7 +129,7 @@ async fn cluster() -> Vec<Node> {
     }
     for node in &nodes {
         assert!(
-            node.metadata.wait_routable(DEADLINE).await,
+            node.metadata.wait_routable(TIMEOUT).await,
             "{:?}",
             node.metadata.status()
         );
@@ -147,18 +147,21 @@ fn declare(name: &str) -> Command {
         server_named: false,
         arguments: Vec::new(),
         session: SessionId::default(),
-        place: Place::Shard(ShardId(0)),
+        location: QueueLocation::Shard(ShardId(0)),
     })
 }
 
 async fn declared_everywhere(nodes: &[Node], at: usize, name: &str) {
     let proposed = nodes[at]
         .metadata
-        .propose(declare(name), DEADLINE)
+        .propose(declare(name), TIMEOUT)
         .await
         .unwrap();
     assert!(
-        matches!(proposed.outcome, Outcome::Queue { created: true, .. }),
+        matches!(
+            proposed.outcome,
+            CommandOutcome::Queue { created: true, .. }
+        ),
         "{proposed:?}"
     );
     for node in nodes {
@@ -174,7 +177,7 @@ async fn declared_everywhere(nodes: &[Node], at: usize, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn declares_are_seen_everywhere_and_survive_the_leaders_end() {
+async fn declares_are_visible_everywhere_and_survive_leader_failure() {
     let mut nodes = cluster().await;
     for n in 0..60 {
         declared_everywhere(&nodes, n % 3, &format!("q{n}")).await;

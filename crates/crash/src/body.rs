@@ -6,10 +6,10 @@
 
 use thiserror::Error;
 
-const HEAD: usize = 24;
-const CHECKSUM: usize = 8;
+const HEADER_LEN: usize = 24;
+const CHECKSUM_LEN: usize = 8;
 /// The smallest body.
-pub const SMALLEST: usize = HEAD + CHECKSUM;
+pub const MIN_BODY_LEN: usize = HEADER_LEN + CHECKSUM_LEN;
 
 /// A message's sender and number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub enum BodyError {
 impl Stamp {
     /// A body of `len` bytes, or of the smallest length.
     pub fn body(&self, len: usize) -> Vec<u8> {
-        let mut body = Vec::with_capacity(len.max(SMALLEST));
+        let mut body = Vec::with_capacity(len.max(MIN_BODY_LEN));
         body.extend_from_slice(&self.run.to_be_bytes());
         for field in [self.round, self.publisher, self.queue, 0] {
             body.extend_from_slice(&field.to_be_bytes());
@@ -48,13 +48,13 @@ impl Stamp {
         body.extend_from_slice(&self.seq.to_be_bytes());
         // Filler that differs from message to message, so that a block of another message in its place is seen.
         let mut filler = self.seq ^ u64::from(self.publisher) << 48 | 1;
-        while body.len() + CHECKSUM < len {
+        while body.len() + CHECKSUM_LEN < len {
             filler ^= filler << 13;
             filler ^= filler >> 7;
             filler ^= filler << 17;
             let bytes = filler.to_be_bytes();
-            let room = (len - CHECKSUM - body.len()).min(bytes.len());
-            body.extend_from_slice(&bytes[..room]);
+            let count = (len - CHECKSUM_LEN - body.len()).min(bytes.len());
+            body.extend_from_slice(&bytes[..count]);
         }
         let checksum = checksum(&body);
         body.extend_from_slice(&checksum);
@@ -65,11 +65,11 @@ impl Stamp {
     ///
     /// # Errors
     /// If it is none of ours, or has been changed.
-    pub fn of(body: &[u8]) -> Result<Self, BodyError> {
-        let Some((content, found)) = body.split_last_chunk::<CHECKSUM>() else {
+    pub fn parse(body: &[u8]) -> Result<Self, BodyError> {
+        let Some((content, found)) = body.split_last_chunk::<CHECKSUM_LEN>() else {
             return Err(BodyError::Short(body.len()));
         };
-        let Some((head, _)) = content.split_first_chunk::<HEAD>() else {
+        let Some((head, _)) = content.split_first_chunk::<HEADER_LEN>() else {
             return Err(BodyError::Short(body.len()));
         };
         if checksum(content) != *found {
@@ -80,7 +80,7 @@ impl Stamp {
                 .iter()
                 .fold(0_u64, |word, byte| word << 8 | u64::from(*byte))
         });
-        let id = |place: u32| (ids >> (48 - 16 * place)) as u16;
+        let id = |index: u32| (ids >> (48 - 16 * index)) as u16;
         Ok(Self {
             run,
             round: id(0),
@@ -91,10 +91,10 @@ impl Stamp {
     }
 }
 
-fn checksum(content: &[u8]) -> [u8; CHECKSUM] {
+fn checksum(content: &[u8]) -> [u8; CHECKSUM_LEN] {
     let hash = blake3::hash(content);
-    let mut first = [0; CHECKSUM];
-    first.copy_from_slice(&hash.as_bytes()[..CHECKSUM]);
+    let mut first = [0; CHECKSUM_LEN];
+    first.copy_from_slice(&hash.as_bytes()[..CHECKSUM_LEN]);
     first
 }
 
@@ -111,22 +111,22 @@ mod tests {
     };
 
     #[test]
-    fn a_stamp_comes_back_from_bodies_of_any_length() {
-        for len in [0, SMALLEST, SMALLEST + 1, 100, 300_000] {
+    fn stamp_round_trips_at_any_body_length() {
+        for len in [0, MIN_BODY_LEN, MIN_BODY_LEN + 1, 100, 300_000] {
             let body = STAMP.body(len);
-            assert_eq!(body.len(), len.max(SMALLEST));
-            assert_eq!(Stamp::of(&body), Ok(STAMP));
+            assert_eq!(body.len(), len.max(MIN_BODY_LEN));
+            assert_eq!(Stamp::parse(&body), Ok(STAMP));
         }
     }
 
     #[test]
-    fn every_changed_or_missing_byte_is_seen() {
+    fn modified_or_truncated_body_is_rejected() {
         let body = STAMP.body(100);
         for at in 0..body.len() {
-            let mut spoilt = body.clone();
-            spoilt[at] ^= 0x40;
-            assert_eq!(Stamp::of(&spoilt), Err(BodyError::Checksum(100)));
-            assert!(Stamp::of(&body[..at]).is_err());
+            let mut corrupted = body.clone();
+            corrupted[at] ^= 0x40;
+            assert_eq!(Stamp::parse(&corrupted), Err(BodyError::Checksum(100)));
+            assert!(Stamp::parse(&body[..at]).is_err());
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use clap::{Parser, ValueEnum};
 
-use crate::checker::Class;
+use crate::checker::FindingClass;
 use crate::history::FaultKind;
 
 /// Run three real nodes under load and faults, and account for every message.
@@ -52,7 +52,7 @@ pub struct Cli {
         default_missing_value = "any",
         value_parser = expected
     )]
-    pub expect_failure: Option<Expected>,
+    pub expect_failure: Option<ExpectedFailure>,
     /// Nodes on loopback instead of in network namespaces, and no partitions.
     #[arg(long)]
     pub loopback: bool,
@@ -75,27 +75,27 @@ pub struct Kinds(pub Vec<FaultKind>);
 
 /// The failure that `--expect-failure` asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedFailure {
     /// A violation.
     Any,
     /// A violation of this class.
-    Class(Class),
+    Class(FindingClass),
 }
 
 fn minutes(text: &str) -> Result<Duration> {
-    positive(text, 60.0, 24.0 * 3600.0)
+    parse_duration(text, 60.0, 24.0 * 3600.0)
 }
 
 fn seconds(text: &str) -> Result<Duration> {
-    positive(text, 1.0, 3600.0)
+    parse_duration(text, 1.0, 3600.0)
 }
 
-fn positive(text: &str, unit: f64, most: f64) -> Result<Duration> {
+fn parse_duration(text: &str, unit: f64, max_seconds: f64) -> Result<Duration> {
     let seconds = text.parse::<f64>()? * unit;
     ensure!(
-        seconds > 0.0 && seconds <= most,
+        seconds > 0.0 && seconds <= max_seconds,
         "not between 0 and {}",
-        most / unit
+        max_seconds / unit
     );
     Ok(Duration::from_secs_f64(seconds))
 }
@@ -111,14 +111,14 @@ fn kinds(text: &str) -> Result<Kinds> {
     Ok(Kinds(text.split(',').map(kind).collect::<Result<_>>()?))
 }
 
-fn expected(text: &str) -> Result<Expected> {
+fn expected(text: &str) -> Result<ExpectedFailure> {
     if text == "any" {
-        return Ok(Expected::Any);
+        return Ok(ExpectedFailure::Any);
     }
-    Class::from_str(text, false)
-        .map(Expected::Class)
+    FindingClass::from_str(text, false)
+        .map(ExpectedFailure::Class)
         .map_err(|_| {
-            let names = Class::ALL.map(Class::name).join(", ");
+            let names = FindingClass::ALL.map(FindingClass::name).join(", ");
             anyhow!("{text}: not one of any, {names}")
         })
 }
@@ -143,12 +143,12 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn minutes_may_be_fractions() {
+    fn minutes_accepts_fractions_within_range() {
         assert_eq!(
             parse(&["--minutes", "0.5"]).unwrap().minutes,
             Duration::from_secs(30)
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_are_a_list() {
+    fn kinds_parses_comma_separated_list() {
         let kinds = parse(&["--kinds", "kill,stop"]).unwrap().kinds;
         assert_eq!(kinds, Kinds(vec![FaultKind::Kill, FaultKind::Stop]));
         assert_eq!(parse(&["--kinds", "none"]).unwrap().kinds, Kinds(vec![]));
@@ -168,12 +168,12 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_may_be_expected_of_a_class() {
+    fn expect_failure_accepts_optional_class() {
         let expected = |word| parse(&[word]).unwrap().expect_failure;
-        assert_eq!(expected("--expect-failure"), Some(Expected::Any));
+        assert_eq!(expected("--expect-failure"), Some(ExpectedFailure::Any));
         assert_eq!(
             expected("--expect-failure=lost"),
-            Some(Expected::Class(Class::Lost))
+            Some(ExpectedFailure::Class(FindingClass::Lost))
         );
         assert!(parse(&["--expect-failure=ghosts"]).is_err());
         assert_eq!(parse(&[]).unwrap().expect_failure, None);

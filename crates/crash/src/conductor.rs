@@ -8,48 +8,48 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use nix::sys::signal::Signal;
 
-use crate::faults::{Plan, Planned};
+use crate::faults::{FaultPlan, PlannedFault};
 use crate::history::{FaultKind, FaultLog, Incident, IncidentKind, Micros};
 use crate::interrupt::Interrupt;
 use crate::network::NODES;
-use crate::nodes::{Nodes, name, words};
-use crate::shared::{Phase, Shared, micros};
-use crate::wire::Wire;
+use crate::nodes::{Nodes, describe_exit, name};
+use crate::shared::{Phase, RoundState, micros};
+use crate::wire::AmqpConnection;
 
 const TICK: Duration = Duration::from_millis(10);
-const PROGRESS: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long load goes on after the last recovery.
-const AFTER: Duration = Duration::from_secs(2);
+const FINAL_LOAD: Duration = Duration::from_secs(2);
 /// After so long without a delivery the queues count as empty.
-const QUIET: Micros = 4_000_000;
+const IDLE_AFTER: Micros = 4_000_000;
 /// After so long without a delivery messages that are ready are stuck.
-const STUCK: Micros = 15_000_000;
+const STUCK_AFTER: Micros = 15_000_000;
 /// How long deliveries may go on after the load, beyond the hang limit.
-const DRAIN: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The conductor.
-pub struct Conductor {
+pub struct FaultScheduler {
     /// The nodes.
     pub nodes: Nodes,
     /// The present round's faults.
     pub faults: Vec<FaultLog>,
     /// The present round's incidents.
     pub incidents: Vec<Incident>,
-    plan: Plan,
+    plan: FaultPlan,
     interrupt: Interrupt,
     epoch: Instant,
-    hang: Duration,
-    progress: Instant,
+    hang_limit: Duration,
+    last_progress: Instant,
 }
 
-impl Conductor {
+impl FaultScheduler {
     /// A conductor; `epoch` is when the run began.
     pub fn new(
         nodes: Nodes,
-        plan: Plan,
+        plan: FaultPlan,
         interrupt: Interrupt,
         epoch: Instant,
-        hang: Duration,
+        hang_limit: Duration,
     ) -> Self {
         Self {
             nodes,
@@ -58,25 +58,25 @@ impl Conductor {
             plan,
             interrupt,
             epoch,
-            hang,
-            progress: epoch,
+            hang_limit,
+            last_progress: epoch,
         }
     }
 
     /// Starts all nodes and waits until they route; the first start makes the cluster.
-    pub fn start(&mut self, patience: Duration) -> Result<()> {
+    pub fn start(&mut self, timeout: Duration) -> Result<()> {
         for node in 0..NODES {
             self.nodes.start(node)?;
         }
-        let deadline = Instant::now() + patience;
-        while !self.all_route() {
+        let deadline = Instant::now() + timeout;
+        while !self.all_ready() {
             self.interrupt.check()?;
             for node in 0..NODES {
-                if let Some(status) = self.nodes.ended(node)? {
+                if let Some(status) = self.nodes.take_exit_status(node)? {
                     anyhow::bail!(
                         "{} {}:\n      {}",
                         name(node),
-                        words(status),
+                        describe_exit(status),
                         self.nodes.log_tail(node)
                     );
                 }
@@ -84,7 +84,7 @@ impl Conductor {
             anyhow::ensure!(
                 Instant::now() < deadline,
                 "not all nodes route within {} s; node1 says:\n      {}",
-                patience.as_secs(),
+                timeout.as_secs(),
                 self.nodes.log_tail(0)
             );
             std::thread::sleep(TICK);
@@ -94,7 +94,7 @@ impl Conductor {
 
     /// Declares the queues, each of its type; a cluster that has just been made may need a moment.
     pub fn declare(&mut self, queues: &[(String, &'static str)]) -> Result<()> {
-        let deadline = Instant::now() + self.hang;
+        let deadline = Instant::now() + self.hang_limit;
         loop {
             let attempt = self.try_declare(queues);
             match attempt {
@@ -108,7 +108,8 @@ impl Conductor {
     }
 
     fn try_declare(&self, queues: &[(String, &'static str)]) -> Result<()> {
-        let mut wire = Wire::open(self.nodes.network().addresses(0).amqp, "crash conductor")?;
+        let mut wire =
+            AmqpConnection::open(self.nodes.network().addresses(0).amqp, "crash conductor")?;
         for (queue, kind) in queues {
             wire.declare(queue, kind, false)?;
         }
@@ -116,53 +117,60 @@ impl Conductor {
     }
 
     /// One round: load and faults until `until`, then everything healed and drained.
-    pub fn round(&mut self, shared: &Shared, until: Instant) -> Result<()> {
+    pub fn round(&mut self, shared: &RoundState, until: Instant) -> Result<()> {
         self.load(shared, until)?;
         self.drain(shared)
     }
 
-    fn load(&mut self, shared: &Shared, until: Instant) -> Result<()> {
+    fn load(&mut self, shared: &RoundState, until: Instant) -> Result<()> {
         let mut next = self.plan.draw();
         // The first of a round has none before it.
-        let mut hasty = false;
+        let mut overlaps_previous = false;
         while let Some(fault) = next {
-            if !hasty {
+            if !overlaps_previous {
                 let pause = fault
                     .pause
                     .min(until.saturating_duration_since(Instant::now()));
                 self.wait(pause, None, Some(shared))?;
             }
-            if Instant::now() + fault.lasts >= until {
+            if Instant::now() + fault.duration >= until {
                 break;
             }
-            self.strike(&fault, hasty, shared)?;
+            self.inject(&fault, overlaps_previous, shared)?;
             next = self.plan.draw();
-            hasty = next.is_some_and(|next| next.hasty && Instant::now() + next.lasts < until);
-            if !hasty && !self.recovered(shared)? {
+            overlaps_previous = next.is_some_and(|next| {
+                next.overlaps_previous && Instant::now() + next.duration < until
+            });
+            if !overlaps_previous && !self.wait_for_recovery(shared)? {
                 return Ok(());
             }
         }
-        self.recovered(shared)?;
+        self.wait_for_recovery(shared)?;
         let left = until.saturating_duration_since(Instant::now());
-        self.wait(left.max(AFTER), None, Some(shared))
+        self.wait(left.max(FINAL_LOAD), None, Some(shared))
     }
 
     /// A fault from its begin to its healing.
-    fn strike(&mut self, fault: &Planned, hasty: bool, shared: &Shared) -> Result<()> {
-        let Planned { kind, node, .. } = *fault;
+    fn inject(
+        &mut self,
+        fault: &PlannedFault,
+        overlaps_previous: bool,
+        shared: &RoundState,
+    ) -> Result<()> {
+        let PlannedFault { kind, node, .. } = *fault;
         let begin = self.now();
         println!(
             "{:9.3} s  {:9} {}, for {:.2} s{}{}",
             begin as f64 / 1e6,
             kind.name(),
             name(node),
-            fault.lasts.as_secs_f64(),
-            if fault.clients_too {
+            fault.duration.as_secs_f64(),
+            if fault.isolates_clients {
                 ", from its clients too"
             } else {
                 ""
             },
-            if hasty {
+            if overlaps_previous {
                 ", before the one before is recovered from"
             } else {
                 ""
@@ -174,28 +182,28 @@ impl Conductor {
             begin,
             healed: None,
             recovered: None,
-            hasty,
+            overlaps_previous,
         });
         let index = self.faults.len() - 1;
         match kind {
             FaultKind::Kill => {
                 self.nodes.kill(node)?;
-                self.wait(fault.lasts, None, Some(shared))?;
+                self.wait(fault.duration, None, Some(shared))?;
                 self.nodes.start(node)?;
             }
             FaultKind::Stop => {
                 self.nodes.signal(node, Signal::SIGSTOP)?;
-                self.wait(fault.lasts, None, Some(shared))?;
+                self.wait(fault.duration, None, Some(shared))?;
                 self.nodes.signal(node, Signal::SIGCONT)?;
             }
             FaultKind::Partition => {
-                self.nodes.network().cut(node, fault.clients_too)?;
-                self.wait(fault.lasts, None, Some(shared))?;
+                self.nodes.network().cut(node, fault.isolates_clients)?;
+                self.wait(fault.duration, None, Some(shared))?;
                 self.nodes.network().heal(node)?;
             }
             FaultKind::Restart => {
                 self.stop(node, Some(shared))?;
-                self.wait(fault.lasts, None, Some(shared))?;
+                self.wait(fault.duration, None, Some(shared))?;
                 self.nodes.start(node)?;
             }
         }
@@ -204,21 +212,21 @@ impl Conductor {
     }
 
     /// Stops a node in order; one that does not end in time is an incident, and is killed.
-    fn stop(&mut self, node: usize, shared: Option<&Shared>) -> Result<()> {
+    fn stop(&mut self, node: usize, shared: Option<&RoundState>) -> Result<()> {
         self.nodes.signal(node, Signal::SIGTERM)?;
-        let deadline = Instant::now() + self.hang;
+        let deadline = Instant::now() + self.hang_limit;
         loop {
-            if let Some(status) = self.nodes.ended(node)? {
+            if let Some(status) = self.nodes.take_exit_status(node)? {
                 if !status.success() {
-                    self.incident(
+                    self.record_incident(
                         IncidentKind::Died,
-                        format!("{} {} after SIGTERM", name(node), words(status)),
+                        format!("{} {} after SIGTERM", name(node), describe_exit(status)),
                     );
                 }
                 return Ok(());
             }
             if Instant::now() > deadline {
-                self.incident(
+                self.record_incident(
                     IncidentKind::Hung,
                     format!("{} did not end after SIGTERM", name(node)),
                 );
@@ -229,12 +237,12 @@ impl Conductor {
     }
 
     /// Waits until all nodes route again; says whether they do.
-    fn recovered(&mut self, shared: &Shared) -> Result<bool> {
+    fn wait_for_recovery(&mut self, shared: &RoundState) -> Result<bool> {
         let begin = Instant::now();
-        while !self.all_route() {
-            if begin.elapsed() > self.hang {
+        while !self.all_ready() {
+            if begin.elapsed() > self.hang_limit {
                 let late: Vec<usize> = (0..NODES)
-                    .filter(|node| !self.nodes.routes(*node))
+                    .filter(|node| !self.nodes.is_ready(*node))
                     .collect();
                 for node in late {
                     let tail = self.nodes.log_tail(node);
@@ -242,7 +250,7 @@ impl Conductor {
                         "{} does not route again; the end of its log:\n      {tail}",
                         name(node)
                     );
-                    self.incident(IncidentKind::Hung, text);
+                    self.record_incident(IncidentKind::Hung, text);
                 }
                 return Ok(false);
             }
@@ -255,49 +263,51 @@ impl Conductor {
         Ok(true)
     }
 
-    fn all_route(&self) -> bool {
-        (0..NODES).all(|node| self.nodes.routes(node))
+    fn all_ready(&self) -> bool {
+        (0..NODES).all(|node| self.nodes.is_ready(node))
     }
 
     /// Lets publishers get their answers and consumers everything that is there.
-    fn drain(&mut self, shared: &Shared) -> Result<()> {
+    fn drain(&mut self, shared: &RoundState) -> Result<()> {
         shared.enter(Phase::Drain);
         let (begin, began) = (Instant::now(), self.now());
         loop {
             self.wait(Duration::from_millis(100), None, Some(shared))?;
             let counter = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
-            let silence = self.now() - counter(&shared.last_delivery).max(began);
-            let unanswered = counter(&shared.unanswered) > 0 && begin.elapsed() < self.hang;
-            if silence > QUIET && !unanswered && counter(&shared.held) == 0 {
-                let ready = self.ready(shared);
+            let idle = self.now() - counter(&shared.last_delivery).max(began);
+            let awaiting_confirms =
+                counter(&shared.unconfirmed) > 0 && begin.elapsed() < self.hang_limit;
+            if idle > IDLE_AFTER && !awaiting_confirms && counter(&shared.unacked) == 0 {
+                let ready = self.ready_counts(shared);
                 let left: u64 = ready.iter().map(|(_, count)| u64::from(*count)).sum();
                 if left == 0 {
                     return Ok(());
                 }
-                if silence > STUCK {
+                if idle > STUCK_AFTER {
                     for (queue, count) in ready.iter().filter(|(_, count)| *count > 0) {
                         let text = format!("{queue} has {count} messages that nobody gets");
-                        self.incident(IncidentKind::Hung, text);
+                        self.record_incident(IncidentKind::Hung, text);
                     }
                     return Ok(());
                 }
             }
-            if begin.elapsed() > self.hang + DRAIN {
+            if begin.elapsed() > self.hang_limit + DRAIN_TIMEOUT {
                 let text = format!(
                     "queues are not empty after {} s: {} deliveries held, the last came {:.1} s ago",
                     begin.elapsed().as_secs(),
-                    counter(&shared.held),
-                    silence as f64 / 1e6
+                    counter(&shared.unacked),
+                    idle as f64 / 1e6
                 );
-                self.incident(IncidentKind::Hung, text);
+                self.record_incident(IncidentKind::Hung, text);
                 return Ok(());
             }
         }
     }
 
     /// How many messages are ready, by queue; a queue that cannot be asked for has one, so that it is asked for again.
-    fn ready(&self, shared: &Shared) -> Vec<(String, u32)> {
-        let opened = Wire::open(self.nodes.network().addresses(0).amqp, "crash conductor");
+    fn ready_counts(&self, shared: &RoundState) -> Vec<(String, u32)> {
+        let opened =
+            AmqpConnection::open(self.nodes.network().addresses(0).amqp, "crash conductor");
         let Ok(mut wire) = opened else {
             return vec![("(no connection to node1)".to_owned(), 1)];
         };
@@ -319,13 +329,13 @@ impl Conductor {
     }
 
     /// Kills all nodes, stopped ones too.
-    pub fn abandon(&mut self) {
+    pub fn kill_all(&mut self) {
         for node in 0..NODES {
             let _ = self.nodes.kill(node);
         }
     }
 
-    fn incident(&mut self, kind: IncidentKind, text: String) {
+    fn record_incident(&mut self, kind: IncidentKind, text: String) {
         println!("{:9.3} s  {text}", self.now() as f64 / 1e6);
         let at = self.now();
         self.incidents.push(Incident { at, kind, text });
@@ -340,18 +350,18 @@ impl Conductor {
         &mut self,
         duration: Duration,
         leaving: Option<usize>,
-        shared: Option<&Shared>,
+        shared: Option<&RoundState>,
     ) -> Result<()> {
         let deadline = Instant::now() + duration;
         loop {
             self.interrupt.check()?;
             for node in (0..NODES).filter(|node| leaving != Some(*node)) {
-                if let Some(status) = self.nodes.ended(node)? {
-                    self.died(node, &words(status))?;
+                if let Some(status) = self.nodes.take_exit_status(node)? {
+                    self.handle_unexpected_exit(node, &describe_exit(status))?;
                 }
             }
             if let Some(shared) = shared {
-                self.watch(shared);
+                self.monitor_progress(shared);
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -361,13 +371,13 @@ impl Conductor {
         }
     }
 
-    fn died(&mut self, node: usize, how: &str) -> Result<()> {
+    fn handle_unexpected_exit(&mut self, node: usize, how: &str) -> Result<()> {
         let tail = self.nodes.log_tail(node);
         let text = format!(
             "{} {how} by itself; the end of its log:\n      {tail}",
             name(node)
         );
-        self.incident(IncidentKind::Died, text);
+        self.record_incident(IncidentKind::Died, text);
         // Its clients are no worse off than after a kill.
         let begin = self.now();
         self.faults.push(FaultLog {
@@ -376,19 +386,19 @@ impl Conductor {
             begin,
             healed: Some(begin),
             recovered: None,
-            hasty: true,
+            overlaps_previous: true,
         });
         self.nodes.start(node)
     }
 
-    fn watch(&mut self, shared: &Shared) {
+    fn monitor_progress(&mut self, shared: &RoundState) {
         let counter = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
-        let silence = self.now().saturating_sub(counter(&shared.last_delivery));
-        if silence > QUIET && counter(&shared.held) == 0 && shared.waiting() > 0 {
+        let idle = self.now().saturating_sub(counter(&shared.last_delivery));
+        if idle > IDLE_AFTER && counter(&shared.unacked) == 0 && shared.estimated_backlog() > 0 {
             shared.write_off();
         }
-        if self.progress.elapsed() > PROGRESS {
-            self.progress = Instant::now();
+        if self.last_progress.elapsed() > PROGRESS_INTERVAL {
+            self.last_progress = Instant::now();
             println!(
                 "{:9.3} s  published {}, confirmed {}, delivered {}; {} clients connected",
                 self.now() as f64 / 1e6,

@@ -10,46 +10,47 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use warren_client::{Answer, Event, request};
+use warren_client::{Event, ReplyMethod, request};
 use warren_protocol::BasicNack;
 
 use crate::body::{BodyError, Stamp};
 use crate::history::{
-    Closed, ConsumerLog, Delivery, End, Fate, Link, Micros, Stranger, StrangerKind,
+    CloseReason, ConnectionEnd, ConnectionLog, ConsumerLog, Delivery, Micros, Settlement,
+    UnexpectedDelivery, UnexpectedReason,
 };
-use crate::shared::{Phase, Shared, add, take};
-use crate::wire::{Gone, Wire};
+use crate::shared::{Phase, RoundState, add, subtract};
+use crate::wire::{AmqpConnection, ConnectionError};
 
 /// Unacknowledged deliveries of each queue.
 const PREFETCH: u16 = 64;
 /// How long to wait for something to come.
-const TURN: Duration = Duration::from_millis(5);
+const POLL_TIMEOUT: Duration = Duration::from_millis(5);
 /// How long to wait between attempts to connect.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The consumer.
 pub struct Consumer<'a> {
-    shared: &'a Shared,
+    shared: &'a RoundState,
     number: usize,
     address: SocketAddr,
     random: StdRng,
     log: ConsumerLog,
     /// Deliveries of the present connection that wait, by when they are due and their tag.
-    held: BTreeMap<(Micros, u64), Held>,
+    unacked: BTreeMap<(Micros, u64), PendingDelivery>,
 }
 
 /// A delivery that waits for its acknowledgement or return.
 #[derive(Clone, Copy)]
-struct Held {
+struct PendingDelivery {
     /// Its place in the log; none for a stranger.
-    place: Option<usize>,
+    log_index: Option<usize>,
     requeue: bool,
 }
 
 impl<'a> Consumer<'a> {
     /// A consumer with this number at a node.
     pub fn new(
-        shared: &'a Shared,
+        shared: &'a RoundState,
         number: usize,
         node: usize,
         address: SocketAddr,
@@ -64,7 +65,7 @@ impl<'a> Consumer<'a> {
                 node,
                 ..ConsumerLog::default()
             },
-            held: BTreeMap::new(),
+            unacked: BTreeMap::new(),
         }
     }
 
@@ -73,32 +74,33 @@ impl<'a> Consumer<'a> {
         while self.shared.phase() != Phase::Close {
             let opened = self.connect();
             let Ok(wire) = opened else {
-                std::thread::sleep(RETRY);
+                std::thread::sleep(RETRY_INTERVAL);
                 continue;
             };
-            self.log.links.push(Link {
+            self.log.connections.push(ConnectionLog {
                 opened: self.shared.now(),
                 closed: None,
             });
             add(&self.shared.connected, 1);
             let end = match self.session(wire) {
-                Ok(()) => End::Ours,
-                Err(Gone::Lost(why)) => End::Lost(why),
-                Err(Gone::Broken(why)) => End::Broken(why),
+                Ok(()) => CloseReason::ByClient,
+                Err(ConnectionError::Lost(why)) => CloseReason::Lost(why),
+                Err(ConnectionError::Protocol(why)) => CloseReason::ProtocolError(why),
             };
-            take(&self.shared.connected, 1);
-            take(&self.shared.held, self.held.len() as u64);
-            self.held.clear();
+            subtract(&self.shared.connected, 1);
+            subtract(&self.shared.unacked, self.unacked.len() as u64);
+            self.unacked.clear();
             let at = self.shared.now();
-            if let Some(link) = self.log.links.last_mut() {
-                link.closed = Some(Closed { at, end });
+            if let Some(link) = self.log.connections.last_mut() {
+                link.closed = Some(ConnectionEnd { at, reason: end });
             }
         }
         self.log
     }
 
-    fn connect(&self) -> Result<Wire, Gone> {
-        let mut wire = Wire::open(self.address, &format!("crash consumer {}", self.number))?;
+    fn connect(&self) -> Result<AmqpConnection, ConnectionError> {
+        let mut wire =
+            AmqpConnection::open(self.address, &format!("crash consumer {}", self.number))?;
         wire.call(request::prefetch(PREFETCH))?;
         // The answers come among the events, as deliveries may before them.
         for (number, queue) in self.shared.queues.iter().enumerate() {
@@ -107,11 +109,11 @@ impl<'a> Consumer<'a> {
         Ok(wire)
     }
 
-    fn session(&mut self, mut wire: Wire) -> Result<(), Gone> {
+    fn session(&mut self, mut wire: AmqpConnection) -> Result<(), ConnectionError> {
         loop {
-            wire.pump(TURN);
+            wire.pump(POLL_TIMEOUT);
             while let Some(event) = wire.event()? {
-                self.take(event)?;
+                self.handle_event(event)?;
             }
             let phase = self.shared.phase();
             self.settle(&mut wire, phase);
@@ -121,84 +123,88 @@ impl<'a> Consumer<'a> {
         }
     }
 
-    fn take(&mut self, event: Event) -> Result<(), Gone> {
+    fn handle_event(&mut self, event: Event) -> Result<(), ConnectionError> {
         match event {
             Event::Delivered(got) => {
-                self.delivered(&got.consumer, got.tag, got.redelivered, &got.body)
+                self.handle_delivery(&got.consumer, got.tag, got.redelivered, &got.body)
             }
             Event::Cancelled(consumer) => {
                 let queue = self.queue(&consumer)?;
-                Err(Gone::Lost(format!(
+                Err(ConnectionError::Lost(format!(
                     "the broker cancelled the consumer of {}",
                     self.shared.queues[usize::from(queue)]
                 )))
             }
-            Event::Outcome { .. }
+            Event::Confirm { .. }
             | Event::Returned(_)
-            | Event::Got(_)
-            | Event::Answer(Answer::Declared { .. }) => {
-                Err(Gone::Broken(format!("a consumer got {event:?}")))
-            }
-            Event::Answer(_) | Event::Blocked(_) => Ok(()),
+            | Event::GetOk(_)
+            | Event::Reply(ReplyMethod::Declared { .. }) => Err(ConnectionError::Protocol(
+                format!("a consumer got {event:?}"),
+            )),
+            Event::Reply(_) | Event::Blocked(_) => Ok(()),
         }
     }
 
-    fn queue(&self, consumer: &str) -> Result<u16, Gone> {
+    fn queue(&self, consumer: &str) -> Result<u16, ConnectionError> {
         consumer
             .parse()
             .ok()
             .filter(|queue| usize::from(*queue) < self.shared.queues.len())
             .ok_or_else(|| {
-                Gone::Broken(format!(
+                ConnectionError::Protocol(format!(
                     "a delivery to consumer {consumer:?}, which is none of ours"
                 ))
             })
     }
 
-    fn delivered(
+    fn handle_delivery(
         &mut self,
         consumer: &str,
         tag: u64,
         redelivered: bool,
         body: &[u8],
-    ) -> Result<(), Gone> {
+    ) -> Result<(), ConnectionError> {
         let queue = self.queue(consumer)?;
         let at = self.shared.now();
         self.shared.last_delivery.store(at, Ordering::Relaxed);
         add(&self.shared.delivered, 1);
-        let place = match self.known(body, redelivered) {
+        let log_index = match self.verify_body(body, redelivered) {
             Ok(stamp) => {
                 self.log.deliveries.push(Delivery {
-                    link: self.log.links.len() as u32 - 1,
+                    connection: self.log.connections.len() as u32 - 1,
                     publisher: stamp.publisher,
                     queue,
                     seq: stamp.seq,
                     at,
                     redelivered,
-                    fate: Fate::Held,
+                    settlement: Settlement::Unacked,
                 });
                 Some(self.log.deliveries.len() - 1)
             }
-            Err(what) => {
-                self.log.strangers.push(Stranger { at, queue, what });
+            Err(reason) => {
+                self.log
+                    .unexpected
+                    .push(UnexpectedDelivery { at, queue, reason });
                 None
             }
         };
-        let (wait, requeue) = self.intent();
-        let held = Held { place, requeue };
-        self.held.insert((at + wait, tag), held);
-        add(&self.shared.held, 1);
+        let (wait, requeue) = self.plan_settlement();
+        let unacked = PendingDelivery { log_index, requeue };
+        self.unacked.insert((at + wait, tag), unacked);
+        add(&self.shared.unacked, 1);
         Ok(())
     }
 
-    fn known(&self, body: &[u8], redelivered: bool) -> Result<Stamp, StrangerKind> {
-        let stamp =
-            Stamp::of(body).map_err(|error: BodyError| StrangerKind::Spoilt(error.to_string()))?;
+    fn verify_body(&self, body: &[u8], redelivered: bool) -> Result<Stamp, UnexpectedReason> {
+        let stamp = Stamp::parse(body)
+            .map_err(|error: BodyError| UnexpectedReason::InvalidBody(error.to_string()))?;
         if stamp.run != self.shared.run {
-            return Err(StrangerKind::Spoilt("a message of another run".to_owned()));
+            return Err(UnexpectedReason::InvalidBody(
+                "a message of another run".to_owned(),
+            ));
         }
         if stamp.round != self.shared.round {
-            return Err(StrangerKind::Earlier {
+            return Err(UnexpectedReason::EarlierRound {
                 round: stamp.round,
                 redelivered,
             });
@@ -207,7 +213,7 @@ impl<'a> Consumer<'a> {
     }
 
     /// How long to hold a delivery, and whether to return it then.
-    fn intent(&mut self) -> (Micros, bool) {
+    fn plan_settlement(&mut self) -> (Micros, bool) {
         let wait = match self.random.random_range(0..1000) {
             0..10 => self.random.random_range(0..5_000_000),
             10..100 => self.random.random_range(0..500_000),
@@ -217,16 +223,16 @@ impl<'a> Consumer<'a> {
     }
 
     /// Acknowledges and returns what is due. At the end of a round everything is due, and nothing is returned.
-    fn settle(&mut self, wire: &mut Wire, phase: Phase) {
+    fn settle(&mut self, wire: &mut AmqpConnection, phase: Phase) {
         let now = self.shared.now();
-        while let Some(entry) = self.held.first_entry() {
+        while let Some(entry) = self.unacked.first_entry() {
             if entry.key().0 > now && phase == Phase::Load {
                 break;
             }
             let delivery_tag = entry.key().1;
-            let Held { place, requeue } = entry.remove();
-            take(&self.shared.held, 1);
-            let requeue = requeue && phase == Phase::Load && place.is_some();
+            let PendingDelivery { log_index, requeue } = entry.remove();
+            subtract(&self.shared.unacked, 1);
+            let requeue = requeue && phase == Phase::Load && log_index.is_some();
             if requeue {
                 wire.send(BasicNack {
                     delivery_tag,
@@ -237,11 +243,11 @@ impl<'a> Consumer<'a> {
                 wire.send(request::ack(delivery_tag, false));
                 add(&self.shared.acked, 1);
             }
-            if let Some(place) = place {
-                self.log.deliveries[place].fate = if requeue {
-                    Fate::Requeued(now)
+            if let Some(log_index) = log_index {
+                self.log.deliveries[log_index].settlement = if requeue {
+                    Settlement::Requeued(now)
                 } else {
-                    Fate::Acked(now)
+                    Settlement::Acked(now)
                 };
             }
         }

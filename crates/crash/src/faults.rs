@@ -13,13 +13,13 @@ use rand::{Rng as _, SeedableRng as _};
 use crate::history::FaultKind;
 
 /// How many faults in a hundred do not wait for the recovery from the one before.
-const HASTY_PERCENT: u32 = 10;
+const OVERLAP_PERCENT: u32 = 10;
 /// How many partitions in a hundred cut the node off from its clients too.
-const CLIENTS_TOO_PERCENT: u32 = 30;
+const ISOLATE_CLIENTS_PERCENT: u32 = 30;
 
 /// A fault to come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Planned {
+pub struct PlannedFault {
     /// The kind of fault.
     pub kind: FaultKind,
     /// To which node, from 0.
@@ -27,16 +27,16 @@ pub struct Planned {
     /// How long after the recovery from the one before; a hasty one does not wait for either.
     pub pause: Duration,
     /// How long it lasts.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// Whether it begins as soon as the one before is healed.
-    pub hasty: bool,
+    pub overlaps_previous: bool,
     /// Whether a partition cuts the node off from its clients too.
-    pub clients_too: bool,
+    pub isolates_clients: bool,
 }
 
 /// The faults of a run, in order.
 #[derive(Debug)]
-pub struct Plan {
+pub struct FaultPlan {
     random: StdRng,
     kinds: Vec<FaultKind>,
     bag: Vec<FaultKind>,
@@ -45,7 +45,7 @@ pub struct Plan {
     last: Option<usize>,
 }
 
-impl Plan {
+impl FaultPlan {
     /// Faults of these kinds to `nodes` nodes, about `interval` apart.
     pub fn new(seed: u64, kinds: &[FaultKind], nodes: usize, interval: Duration) -> Self {
         Self {
@@ -59,33 +59,34 @@ impl Plan {
     }
 
     /// The next fault; `None` if there is no kind to choose from.
-    pub fn draw(&mut self) -> Option<Planned> {
+    pub fn draw(&mut self) -> Option<PlannedFault> {
         if self.bag.is_empty() {
             self.bag.clone_from(&self.kinds);
             self.bag.shuffle(&mut self.random);
         }
         let kind = self.bag.pop()?;
-        let hasty = self.last.is_some() && self.random.random_ratio(HASTY_PERCENT, 100);
+        let overlaps_previous =
+            self.last.is_some() && self.random.random_ratio(OVERLAP_PERCENT, 100);
         let mut node = self.random.random_range(0..self.nodes);
-        if hasty && self.last == Some(node) {
+        if overlaps_previous && self.last == Some(node) {
             node = (node + 1) % self.nodes;
         }
         self.last = Some(node);
-        let clients_too =
-            kind == FaultKind::Partition && self.random.random_ratio(CLIENTS_TOO_PERCENT, 100);
+        let isolates_clients =
+            kind == FaultKind::Partition && self.random.random_ratio(ISOLATE_CLIENTS_PERCENT, 100);
         let pause = self.interval.mul_f64(self.random.random_range(0.5..1.5));
-        Some(Planned {
+        Some(PlannedFault {
             kind,
             node,
             pause,
-            lasts: self.lasts(kind),
-            hasty,
-            clients_too,
+            duration: self.draw_duration(kind),
+            overlaps_previous,
+            isolates_clients,
         })
     }
 
     /// Short ones are as likely as long ones, to hit every stage of a failover.
-    fn lasts(&mut self, kind: FaultKind) -> Duration {
+    fn draw_duration(&mut self, kind: FaultKind) -> Duration {
         let (shortest, longest): (f64, f64) = match kind {
             FaultKind::Kill => (0.1, 6.0),
             FaultKind::Stop => (0.2, 8.0),
@@ -101,19 +102,19 @@ impl Plan {
 mod tests {
     use super::*;
 
-    fn draw(seed: u64, count: usize) -> Vec<Planned> {
-        let mut plan = Plan::new(seed, &FaultKind::ALL, 3, Duration::from_secs(4));
+    fn draw(seed: u64, count: usize) -> Vec<PlannedFault> {
+        let mut plan = FaultPlan::new(seed, &FaultKind::ALL, 3, Duration::from_secs(4));
         (0..count).map(|_| plan.draw().unwrap()).collect()
     }
 
     #[test]
-    fn a_seed_gives_the_same_faults_again() {
+    fn same_seed_gives_same_faults() {
         assert_eq!(draw(7, 100), draw(7, 100));
         assert_ne!(draw(7, 100), draw(8, 100));
     }
 
     #[test]
-    fn every_kind_comes_before_one_comes_again() {
+    fn all_kinds_occur_before_any_repeats() {
         for four in draw(3, 40).chunks(4) {
             for kind in FaultKind::ALL {
                 assert!(four.iter().any(|fault| fault.kind == kind));
@@ -122,24 +123,26 @@ mod tests {
     }
 
     #[test]
-    fn every_node_and_both_partitions_come_and_a_hasty_fault_hits_another_node() {
+    fn plan_covers_all_nodes_and_overlaps_hit_different_nodes() {
         let faults = draw(1, 400);
         for node in 0..3 {
             assert!(faults.iter().any(|fault| fault.node == node));
         }
-        for clients_too in [true, false] {
-            assert!(faults.iter().any(
-                |fault| fault.kind == FaultKind::Partition && fault.clients_too == clients_too
-            ));
+        for isolates_clients in [true, false] {
+            assert!(faults.iter().any(|fault| fault.kind == FaultKind::Partition
+                && fault.isolates_clients == isolates_clients));
         }
-        assert!(faults.iter().any(|fault| fault.hasty));
+        assert!(faults.iter().any(|fault| fault.overlaps_previous));
         for pair in faults.windows(2) {
-            assert!(!pair[1].hasty || pair[0].node != pair[1].node);
+            assert!(!pair[1].overlaps_previous || pair[0].node != pair[1].node);
         }
     }
 
     #[test]
-    fn no_kinds_no_faults() {
-        assert_eq!(Plan::new(1, &[], 3, Duration::from_secs(1)).draw(), None);
+    fn plan_without_kinds_is_empty() {
+        assert_eq!(
+            FaultPlan::new(1, &[], 3, Duration::from_secs(1)).draw(),
+            None
+        );
     }
 }

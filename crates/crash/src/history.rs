@@ -32,7 +32,7 @@ pub struct PublisherLog {
     /// The node that it connects to, from 0.
     pub node: usize,
     /// Its connections in turn.
-    pub links: Vec<Link>,
+    pub connections: Vec<ConnectionLog>,
     /// Its messages, by sequence number.
     pub messages: Vec<Published>,
 }
@@ -43,40 +43,40 @@ pub struct ConsumerLog {
     /// The node that it connects to, from 0.
     pub node: usize,
     /// Its connections in turn.
-    pub links: Vec<Link>,
+    pub connections: Vec<ConnectionLog>,
     /// Its deliveries, in the order in which they came.
     pub deliveries: Vec<Delivery>,
     /// Deliveries that carry nothing that this round has published.
-    pub strangers: Vec<Stranger>,
+    pub unexpected: Vec<UnexpectedDelivery>,
 }
 
 /// A client's connection.
 #[derive(Debug, Clone)]
-pub struct Link {
+pub struct ConnectionLog {
     /// When it was open.
     pub opened: Micros,
     /// When and how it ended.
-    pub closed: Option<Closed>,
+    pub closed: Option<ConnectionEnd>,
 }
 
 /// A connection's end.
 #[derive(Debug, Clone)]
-pub struct Closed {
+pub struct ConnectionEnd {
     /// When the client noticed.
     pub at: Micros,
     /// How.
-    pub end: End,
+    pub reason: CloseReason,
 }
 
 /// How a connection ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum CloseReason {
     /// The client closed it, at the end of the round.
-    Ours,
+    ByClient,
     /// The broker closed it or the socket broke.
     Lost(String),
     /// The broker sent something that the protocol does not allow.
-    Broken(String),
+    ProtocolError(String),
 }
 
 /// A message that was published.
@@ -85,16 +85,16 @@ pub struct Published {
     /// The queue.
     pub queue: u16,
     /// The connection, by its index in the publisher's links.
-    pub link: u32,
+    pub connection: u32,
     /// When.
     pub sent: Micros,
     /// The broker's answer.
-    pub outcome: Outcome,
+    pub outcome: PublishOutcome,
 }
 
 /// The broker's answer to a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum PublishOutcome {
     /// Nothing: it may have been applied or not.
     Unknown,
     /// `basic.ack`.
@@ -109,7 +109,7 @@ pub enum Outcome {
 #[derive(Debug, Clone, Copy)]
 pub struct Delivery {
     /// The consumer's connection, by its index in the consumer's links.
-    pub link: u32,
+    pub connection: u32,
     /// The publisher's number.
     pub publisher: u16,
     /// The queue that it was consumed from.
@@ -121,14 +121,14 @@ pub struct Delivery {
     /// The broker's redelivered flag.
     pub redelivered: bool,
     /// The consumer's handling of it.
-    pub fate: Fate,
+    pub settlement: Settlement,
 }
 
 /// A consumer's handling of a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum Settlement {
     /// Nothing yet.
-    Held,
+    Unacked,
     /// It acknowledged it.
     Acked(Micros),
     /// It returned it to the queue.
@@ -137,22 +137,22 @@ pub enum Fate {
 
 /// A delivery that carries nothing that this round has published.
 #[derive(Debug, Clone)]
-pub struct Stranger {
+pub struct UnexpectedDelivery {
     /// When.
     pub at: Micros,
     /// The queue that it was consumed from.
     pub queue: u16,
     /// Its defect.
-    pub what: StrangerKind,
+    pub reason: UnexpectedReason,
 }
 
 /// The defect of a delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StrangerKind {
+pub enum UnexpectedReason {
     /// The content is not what its checksum was made of.
-    Spoilt(String),
+    InvalidBody(String),
     /// A message of an earlier round, which had been settled when that round was over.
-    Earlier {
+    EarlierRound {
         /// That round.
         round: u16,
         /// The broker's redelivered flag.
@@ -174,7 +174,7 @@ pub struct FaultLog {
     /// When all nodes said that they route again.
     pub recovered: Option<Micros>,
     /// Whether it began before the fault before it was recovered from.
-    pub hasty: bool,
+    pub overlaps_previous: bool,
 }
 
 /// Kinds of faults.

@@ -29,13 +29,13 @@ impl Interrupt {
     }
 
     /// Whether a signal has come since.
-    pub fn came(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
     /// An error if a signal has come since.
     pub fn check(&self) -> Result<(), Interrupted> {
-        if self.came() {
+        if self.is_set() {
             Err(Interrupted)
         } else {
             Ok(())

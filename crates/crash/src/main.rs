@@ -43,7 +43,7 @@ use cli::Cli;
 use interrupt::{EX_INTERRUPTED, Interrupted};
 
 /// There are violations, or those that were expected did not come.
-const EXIT_WRONG: u8 = 1;
+const EXIT_VIOLATIONS: u8 = 1;
 /// The test could not be run. clap uses the same code for wrong usage.
 const EXIT_FAILED: u8 = 2;
 
@@ -63,27 +63,27 @@ fn main() -> ExitCode {
 }
 
 fn start(cli: &Cli) -> Result<u8> {
-    let confined = if cli.inside {
+    let loopback_reason = if cli.inside {
         None
     } else if cli.loopback {
         Some("as --loopback asks".to_owned())
     } else {
         match sandbox::enter()? {
-            sandbox::Outcome::Ran(code) => return Ok(code),
-            sandbox::Outcome::Cannot(reason) => {
+            sandbox::SandboxResult::Ran(code) => return Ok(code),
+            sandbox::SandboxResult::Unavailable(reason) => {
                 Some(format!("no right to make network namespaces: {reason}"))
             }
         }
     };
-    let report = run::run(cli, confined)?;
+    let report = run::run(cli, loopback_reason)?;
     print!("{}", report.text(cli.expect_failure));
     if let Some(path) = &cli.json {
         let json = format!("{:#}\n", report.json(cli.expect_failure));
         std::fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))?;
     }
-    Ok(if report.is_good(cli.expect_failure) {
+    Ok(if report.passed(cli.expect_failure) {
         0
     } else {
-        EXIT_WRONG
+        EXIT_VIOLATIONS
     })
 }

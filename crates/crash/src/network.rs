@@ -115,23 +115,23 @@ impl Network {
 
     /// A command that runs a program where a node (from 0) is, and that ends with this process.
     pub fn command(&self, node: usize, program: &Path) -> Command {
-        let mut words: Vec<String> = Vec::new();
+        let mut args: Vec<String> = Vec::new();
         if let Self::Namespaces = self {
-            words.push("nsenter".to_owned());
-            words.push(format!("--net=/run/netns/node{}", node + 1));
-            words.push("--".to_owned());
+            args.push("nsenter".to_owned());
+            args.push(format!("--net=/run/netns/node{}", node + 1));
+            args.push("--".to_owned());
         }
-        words.extend(["setpriv", "--pdeathsig", "KILL"].map(str::to_owned));
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).arg(program);
+        args.extend(["setpriv", "--pdeathsig", "KILL"].map(str::to_owned));
+        let mut command = Command::new(&args[0]);
+        command.args(&args[1..]).arg(program);
         command
     }
 
     /// Cuts a node (from 0) off from the others, and from its clients too if told so.
-    pub fn cut(&self, node: usize, clients_too: bool) -> Result<()> {
+    pub fn cut(&self, node: usize, isolate_clients: bool) -> Result<()> {
         let number = node + 1;
         run("ip", &format!("link set peers{number} nomaster"))?;
-        if clients_too {
+        if isolate_clients {
             run("ip", &format!("link set clients{number} nomaster"))?;
         }
         Ok(())

@@ -15,13 +15,13 @@ use nix::unistd::Pid;
 use crate::network::{NODES, Network};
 
 /// How long the HTTP API may take.
-const REQUEST: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The nodes. They are killed when it is dropped.
 pub struct Nodes {
     network: Network,
     warren: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     children: Vec<Option<Child>>,
 }
 
@@ -31,7 +31,7 @@ impl Nodes {
         network: Network,
         warren: &Path,
         certificates: &Path,
-        folder: &Path,
+        directory: &Path,
     ) -> Result<Self> {
         let absolute = |path: &Path| {
             fs::canonicalize(path).with_context(|| format!("cannot find {}", path.display()))
@@ -40,7 +40,7 @@ impl Nodes {
         let nodes = Self {
             network,
             warren: absolute(warren)?,
-            folder: absolute(folder)?,
+            directory: absolute(directory)?,
             children: (0..NODES).map(|_| None).collect(),
         };
         for node in 0..NODES {
@@ -51,8 +51,8 @@ impl Nodes {
         Ok(nodes)
     }
 
-    fn file(&self, node: usize, ending: &str) -> PathBuf {
-        self.folder.join(format!("{}.{ending}", name(node)))
+    fn file(&self, node: usize, extension: &str) -> PathBuf {
+        self.directory.join(format!("{}.{extension}", name(node)))
     }
 
     fn configuration(&self, node: usize, certificates: &Path) -> Result<String> {
@@ -108,7 +108,7 @@ impl Nodes {
             .arg("--config")
             .arg(self.file(node, "toml"))
             .arg("--data-dir")
-            .arg(self.folder.join(name(node)))
+            .arg(self.directory.join(name(node)))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -139,7 +139,7 @@ impl Nodes {
     }
 
     /// How a node's process ended, if it has; told once.
-    pub fn ended(&mut self, node: usize) -> Result<Option<ExitStatus>> {
+    pub fn take_exit_status(&mut self, node: usize) -> Result<Option<ExitStatus>> {
         let Some(child) = &mut self.children[node] else {
             return Ok(None);
         };
@@ -151,15 +151,15 @@ impl Nodes {
     }
 
     /// Whether a node says that it routes.
-    pub fn routes(&self, node: usize) -> bool {
+    pub fn is_ready(&self, node: usize) -> bool {
         self.health(node).is_ok_and(|healthy| healthy)
     }
 
     fn health(&self, node: usize) -> Result<bool> {
         let address = self.network.addresses(node).http;
-        let mut stream = TcpStream::connect_timeout(&address, REQUEST)?;
-        stream.set_read_timeout(Some(REQUEST))?;
-        stream.set_write_timeout(Some(REQUEST))?;
+        let mut stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+        stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
         write!(
             stream,
             "GET /api/health HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n"
@@ -195,7 +195,7 @@ pub fn name(node: usize) -> String {
 }
 
 /// An exit status in words.
-pub fn words(status: ExitStatus) -> String {
+pub fn describe_exit(status: ExitStatus) -> String {
     match status.signal() {
         Some(signal) => format!("ended by signal {signal}"),
         None => format!("ended with code {}", status.code().unwrap_or(-1)),

@@ -8,25 +8,27 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use warren_client::{Answer, Event, request};
+use warren_client::{Event, ReplyMethod, request};
 
-use crate::body::{SMALLEST, Stamp};
-use crate::history::{Closed, End, Link, Outcome, Published, PublisherLog};
-use crate::shared::{Phase, Shared, add, take};
-use crate::wire::{Gone, Wire};
+use crate::body::{MIN_BODY_LEN, Stamp};
+use crate::history::{
+    CloseReason, ConnectionEnd, ConnectionLog, PublishOutcome, Published, PublisherLog,
+};
+use crate::shared::{Phase, RoundState, add, subtract};
+use crate::wire::{AmqpConnection, ConnectionError};
 
 /// Publishes without an answer.
 const WINDOW: usize = 256;
 /// The bytes that may wait to be written before publishing pauses.
-const UNWRITTEN: usize = 1 << 20;
+const MAX_UNWRITTEN_BYTES: usize = 1 << 20;
 /// How long to wait for something to come.
-const TURN: Duration = Duration::from_millis(2);
+const POLL_TIMEOUT: Duration = Duration::from_millis(2);
 /// How long to wait between attempts to connect.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The publisher.
 pub struct Publisher<'a> {
-    shared: &'a Shared,
+    shared: &'a RoundState,
     number: u16,
     address: SocketAddr,
     random: StdRng,
@@ -35,19 +37,19 @@ pub struct Publisher<'a> {
 
 /// The publishes of a connection's channel: they are numbered from 1, and follow each other in the
 /// log.
-struct Channel {
+struct ConfirmWindow {
     /// The first one's place in the log.
     first: usize,
     /// How many of them have an answer, from the first on without a gap.
-    answered: usize,
+    resolved: usize,
     /// How many have none.
-    open: usize,
+    unconfirmed: usize,
 }
 
 impl<'a> Publisher<'a> {
     /// A publisher with this number at a node.
     pub fn new(
-        shared: &'a Shared,
+        shared: &'a RoundState,
         number: u16,
         node: usize,
         address: SocketAddr,
@@ -70,60 +72,65 @@ impl<'a> Publisher<'a> {
         while self.shared.phase() == Phase::Load {
             let opened = self.connect();
             let Ok(wire) = opened else {
-                std::thread::sleep(RETRY);
+                std::thread::sleep(RETRY_INTERVAL);
                 continue;
             };
-            self.log.links.push(Link {
+            self.log.connections.push(ConnectionLog {
                 opened: self.shared.now(),
                 closed: None,
             });
             add(&self.shared.connected, 1);
-            let mut channel = Channel {
+            let mut channel = ConfirmWindow {
                 first: self.log.messages.len(),
-                answered: 0,
-                open: 0,
+                resolved: 0,
+                unconfirmed: 0,
             };
             let end = match self.session(wire, &mut channel) {
-                Ok(()) => End::Ours,
-                Err(Gone::Lost(why)) => End::Lost(why),
-                Err(Gone::Broken(why)) => End::Broken(why),
+                Ok(()) => CloseReason::ByClient,
+                Err(ConnectionError::Lost(why)) => CloseReason::Lost(why),
+                Err(ConnectionError::Protocol(why)) => CloseReason::ProtocolError(why),
             };
-            take(&self.shared.connected, 1);
-            take(&self.shared.unanswered, channel.open as u64);
+            subtract(&self.shared.connected, 1);
+            subtract(&self.shared.unconfirmed, channel.unconfirmed as u64);
             let at = self.shared.now();
-            if let Some(link) = self.log.links.last_mut() {
-                link.closed = Some(Closed { at, end });
+            if let Some(link) = self.log.connections.last_mut() {
+                link.closed = Some(ConnectionEnd { at, reason: end });
             }
         }
         self.log
     }
 
-    fn connect(&self) -> Result<Wire, Gone> {
-        let mut wire = Wire::open(self.address, &format!("crash publisher {}", self.number))?;
+    fn connect(&self) -> Result<AmqpConnection, ConnectionError> {
+        let mut wire =
+            AmqpConnection::open(self.address, &format!("crash publisher {}", self.number))?;
         wire.call(request::confirm())?;
         Ok(wire)
     }
 
     /// Until clients shall close, or all is answered after the load, or the connection ends.
-    fn session(&mut self, mut wire: Wire, channel: &mut Channel) -> Result<(), Gone> {
+    fn session(
+        &mut self,
+        mut wire: AmqpConnection,
+        channel: &mut ConfirmWindow,
+    ) -> Result<(), ConnectionError> {
         let begin = Instant::now();
         let mut due = 0.0;
         loop {
-            wire.pump(TURN);
+            wire.pump(POLL_TIMEOUT);
             while let Some(event) = wire.event()? {
-                self.take(event, channel)?;
+                self.handle_event(event, channel)?;
             }
             let phase = self.shared.phase();
-            if phase == Phase::Close || (phase == Phase::Drain && channel.open == 0) {
+            if phase == Phase::Close || (phase == Phase::Drain && channel.unconfirmed == 0) {
                 return wire.close();
             }
             if phase == Phase::Load {
                 let allowed = begin.elapsed().as_secs_f64() * self.shared.rate;
-                let paused = self.shared.waiting() > self.shared.backlog;
+                let paused = self.shared.estimated_backlog() > self.shared.backlog;
                 while due < allowed
                     && !paused
-                    && channel.open < WINDOW
-                    && wire.unwritten() < UNWRITTEN
+                    && channel.unconfirmed < WINDOW
+                    && wire.unwritten() < MAX_UNWRITTEN_BYTES
                 {
                     self.publish(&mut wire, channel);
                     due += 1.0;
@@ -134,7 +141,7 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    fn publish(&mut self, wire: &mut Wire, channel: &mut Channel) {
+    fn publish(&mut self, wire: &mut AmqpConnection, channel: &mut ConfirmWindow) {
         let queue = self.random.random_range(0..self.shared.queues.len());
         let stamp = Stamp {
             run: self.shared.run,
@@ -146,13 +153,13 @@ impl<'a> Publisher<'a> {
         let body = stamp.body(self.size());
         self.log.messages.push(Published {
             queue: stamp.queue,
-            link: self.log.links.len() as u32 - 1,
+            connection: self.log.connections.len() as u32 - 1,
             sent: self.shared.now(),
-            outcome: Outcome::Unknown,
+            outcome: PublishOutcome::Unknown,
         });
-        channel.open += 1;
+        channel.unconfirmed += 1;
         add(&self.shared.published, 1);
-        add(&self.shared.unanswered, 1);
+        add(&self.shared.unconfirmed, 1);
         wire.publish(&self.shared.queues[queue], &body);
     }
 
@@ -161,92 +168,107 @@ impl<'a> Publisher<'a> {
         match self.random.random_range(0..1000) {
             0 => self.random.random_range(100_000..300_000),
             1..50 => self.random.random_range(4_000..16_000),
-            _ => self.random.random_range(SMALLEST..1_200),
+            _ => self.random.random_range(MIN_BODY_LEN..1_200),
         }
     }
 
-    fn take(&mut self, event: Event, channel: &mut Channel) -> Result<(), Gone> {
+    fn handle_event(
+        &mut self,
+        event: Event,
+        channel: &mut ConfirmWindow,
+    ) -> Result<(), ConnectionError> {
         match event {
-            Event::Outcome {
+            Event::Confirm {
                 tag,
                 multiple,
                 refused,
-            } => self.outcome(tag, multiple, refused, channel),
-            Event::Returned(body) => self.returned(&body, channel),
+            } => self.handle_confirm(tag, multiple, refused, channel),
+            Event::Returned(body) => self.handle_return(&body, channel),
             Event::Delivered(_)
             | Event::Cancelled(_)
-            | Event::Got(_)
-            | Event::Answer(Answer::Declared { .. }) => {
-                Err(Gone::Broken(format!("a publisher got {event:?}")))
-            }
-            Event::Answer(_) | Event::Blocked(_) => Ok(()),
+            | Event::GetOk(_)
+            | Event::Reply(ReplyMethod::Declared { .. }) => Err(ConnectionError::Protocol(
+                format!("a publisher got {event:?}"),
+            )),
+            Event::Reply(_) | Event::Blocked(_) => Ok(()),
         }
     }
 
-    fn outcome(
+    fn handle_confirm(
         &mut self,
         tag: u64,
         multiple: bool,
         refused: bool,
-        channel: &mut Channel,
-    ) -> Result<(), Gone> {
+        channel: &mut ConfirmWindow,
+    ) -> Result<(), ConnectionError> {
         let sent = self.log.messages.len() - channel.first;
         let last = match usize::try_from(tag) {
             Ok(tag) if (1..=sent).contains(&tag) => tag,
             // All that there are.
             Ok(0) if multiple => sent,
             Ok(_) | Err(_) => {
-                return Err(Gone::Broken(format!(
+                return Err(ConnectionError::Protocol(format!(
                     "an answer to publish {tag} of {sent} of this channel"
                 )));
             }
         };
-        let first = if multiple { channel.answered + 1 } else { last };
+        let first = if multiple { channel.resolved + 1 } else { last };
         let now = self.shared.now();
         for number in first..=last {
             let message = &mut self.log.messages[channel.first + number - 1];
-            let answered = matches!(message.outcome, Outcome::Confirmed(_) | Outcome::Refused(_));
-            if answered && multiple {
+            let already_confirmed = matches!(
+                message.outcome,
+                PublishOutcome::Confirmed(_) | PublishOutcome::Refused(_)
+            );
+            if already_confirmed && multiple {
                 continue;
             }
-            if answered {
-                return Err(Gone::Broken(format!("a second answer to publish {number}")));
+            if already_confirmed {
+                return Err(ConnectionError::Protocol(format!(
+                    "a second answer to publish {number}"
+                )));
             }
             // A returned message is acknowledged too, and stays returned.
-            if message.outcome == Outcome::Unknown {
+            if message.outcome == PublishOutcome::Unknown {
                 message.outcome = if refused {
-                    Outcome::Refused(now)
+                    PublishOutcome::Refused(now)
                 } else {
                     add(&self.shared.confirmed, 1);
-                    Outcome::Confirmed(now)
+                    PublishOutcome::Confirmed(now)
                 };
-                channel.open -= 1;
-                take(&self.shared.unanswered, 1);
+                channel.unconfirmed -= 1;
+                subtract(&self.shared.unconfirmed, 1);
             }
         }
-        while channel.answered < sent
-            && self.log.messages[channel.first + channel.answered].outcome != Outcome::Unknown
+        while channel.resolved < sent
+            && self.log.messages[channel.first + channel.resolved].outcome
+                != PublishOutcome::Unknown
         {
-            channel.answered += 1;
+            channel.resolved += 1;
         }
         Ok(())
     }
 
     /// Its number in the channel is not told; its stamp tells which it is. The answer that follows changes nothing.
-    fn returned(&mut self, body: &[u8], channel: &mut Channel) -> Result<(), Gone> {
-        let stamp = Stamp::of(body).map_err(|error| Gone::Broken(format!("returned {error}")))?;
+    fn handle_return(
+        &mut self,
+        body: &[u8],
+        channel: &mut ConfirmWindow,
+    ) -> Result<(), ConnectionError> {
+        let stamp = Stamp::parse(body)
+            .map_err(|error| ConnectionError::Protocol(format!("returned {error}")))?;
         let message = usize::try_from(stamp.seq)
             .ok()
             .filter(|_| stamp.publisher == self.number && stamp.round == self.shared.round)
             .and_then(|seq| self.log.messages.get_mut(seq));
         match message {
-            Some(message) if message.outcome == Outcome::Unknown => {
-                message.outcome = Outcome::Returned(self.shared.now());
-                channel.open -= 1;
-                take(&self.shared.unanswered, 1);
+            Some(message) if message.outcome == PublishOutcome::Unknown => {
+                message.outcome = PublishOutcome::Returned(self.shared.now());
+                channel.unconfirmed -= 1;
+                subtract(&self.shared.unconfirmed, 1);
                 Ok(())
             }
-            Some(_) | None => Err(Gone::Broken(format!(
+            Some(_) | None => Err(ConnectionError::Protocol(format!(
                 "message {} was returned, which waits for no answer",
                 stamp.seq
             ))),

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use crate::checker::{Class, Counts, Findings, Stall, Verdict, percentile};
-use crate::cli::Expected;
+use crate::checker::{Counts, FindingClass, Findings, Stall, Verdict, percentile};
+use crate::cli::ExpectedFailure;
 use crate::history::{FaultKind, History, Micros};
 
 /// The name of faults that overlap, among the kinds.
@@ -18,10 +18,10 @@ const OVERLAPPING: &str = "overlapping";
 pub struct Report {
     seed: u64,
     /// Why there were no network namespaces.
-    confined: Option<String>,
+    loopback_reason: Option<String>,
     logs: Vec<PathBuf>,
     rounds: u32,
-    loaded: Micros,
+    load_time: Micros,
     counts: Counts,
     findings: Findings,
     faults: Vec<(FaultKind, usize)>,
@@ -30,29 +30,29 @@ pub struct Report {
 
 impl Report {
     /// Of nothing yet.
-    pub fn new(seed: u64, confined: Option<String>, logs: Vec<PathBuf>) -> Self {
+    pub fn new(seed: u64, loopback_reason: Option<String>, logs: Vec<PathBuf>) -> Self {
         Self {
             seed,
-            confined,
+            loopback_reason,
             logs,
             ..Self::default()
         }
     }
 
     /// Adds a round.
-    pub fn absorb(&mut self, history: &History, verdict: Verdict) {
+    pub fn add_round(&mut self, history: &History, verdict: Verdict) {
         self.rounds += 1;
-        self.loaded += history.end - history.begin;
-        let (mine, theirs) = (&mut self.counts, verdict.counts);
-        mine.published += theirs.published;
-        mine.confirmed += theirs.confirmed;
-        mine.refused += theirs.refused;
-        mine.unknown += theirs.unknown;
-        mine.delivered += theirs.delivered;
-        mine.redelivered += theirs.redelivered;
-        mine.requeued += theirs.requeued;
-        mine.connections += theirs.connections;
-        self.findings.absorb(verdict.findings);
+        self.load_time += history.end - history.begin;
+        let (total, round) = (&mut self.counts, verdict.counts);
+        total.published += round.published;
+        total.confirmed += round.confirmed;
+        total.refused += round.refused;
+        total.unknown += round.unknown;
+        total.delivered += round.delivered;
+        total.redelivered += round.redelivered;
+        total.requeued += round.requeued;
+        total.connections += round.connections;
+        self.findings.merge(verdict.findings);
         self.faults
             .extend(history.faults.iter().map(|fault| (fault.kind, fault.node)));
         self.stalls.extend(verdict.stalls);
@@ -64,23 +64,23 @@ impl Report {
     }
 
     /// Whether the run is what it should be.
-    pub fn is_good(&self, expected: Option<Expected>) -> bool {
+    pub fn passed(&self, expected: Option<ExpectedFailure>) -> bool {
         match expected {
             None => self.violations() == 0,
-            Some(Expected::Any) => self.violations() > 0,
-            Some(Expected::Class(class)) => self.findings.of(class).violations > 0,
+            Some(ExpectedFailure::Any) => self.violations() > 0,
+            Some(ExpectedFailure::Class(class)) => self.findings.of(class).violations > 0,
         }
     }
 
     /// For people.
-    pub fn text(&self, expected: Option<Expected>) -> String {
+    pub fn text(&self, expected: Option<ExpectedFailure>) -> String {
         let mut out = String::new();
         // Writing to a string cannot fail.
         let _ = self.write(&mut out, expected);
         out
     }
 
-    fn write(&self, out: &mut String, expected: Option<Expected>) -> std::fmt::Result {
+    fn write(&self, out: &mut String, expected: Option<ExpectedFailure>) -> std::fmt::Result {
         let Counts {
             published,
             confirmed,
@@ -96,11 +96,11 @@ impl Report {
             "\ncrash test, seed {}: {} rounds in {:.0} s, {} faults ({})",
             self.seed,
             self.rounds,
-            self.loaded as f64 / 1e6,
+            self.load_time as f64 / 1e6,
             self.faults.len(),
             self.kinds()
         )?;
-        if let Some(reason) = &self.confined {
+        if let Some(reason) = &self.loopback_reason {
             writeln!(out, "nodes on loopback, no partitions: {reason}")?;
         }
         writeln!(
@@ -112,31 +112,31 @@ impl Report {
             "delivered {delivered}: redelivered {redelivered}, returned by consumers {requeued}; {connections} connections\n"
         )?;
         writeln!(out, "{:22}{:>10}{:>10}", "", "wrong", "excused")?;
-        for class in Class::ALL {
+        for class in FindingClass::ALL {
             let tally = self.findings.of(class);
-            let (wrong, excused) = (tally.violations, tally.excused);
-            writeln!(out, "{:22}{wrong:>10}{excused:>10}", class.name())?;
+            let (violations, tolerated) = (tally.violations, tally.tolerated);
+            writeln!(out, "{:22}{violations:>10}{tolerated:>10}", class.name())?;
         }
         writeln!(
             out,
             "(excused: seen by a client whose own node was under fault)"
         )?;
-        for class in Class::ALL {
-            for (at, words) in &self.findings.of(class).examples {
+        for class in FindingClass::ALL {
+            for (at, description) in &self.findings.of(class).examples {
                 writeln!(
                     out,
-                    "  {} at {:.3} s: {words}",
+                    "  {} at {:.3} s: {description}",
                     class.name(),
                     *at as f64 / 1e6
                 )?;
             }
         }
         self.write_stalls(out)?;
-        let good = self.is_good(expected);
+        let passed = self.passed(expected);
         writeln!(
             out,
             "\n{}",
-            match (expected, good) {
+            match (expected, passed) {
                 (None, true) => "nothing is wrong".to_owned(),
                 (None, false) => format!("{} violations", self.violations()),
                 (Some(_), true) => format!("{} violations, as expected", self.violations()),
@@ -191,8 +191,8 @@ impl Report {
         Ok(())
     }
 
-    fn times(&self) -> BTreeMap<&'static str, Times> {
-        let mut kinds: BTreeMap<&'static str, Times> = BTreeMap::new();
+    fn times(&self) -> BTreeMap<&'static str, StallTimes> {
+        let mut kinds: BTreeMap<&'static str, StallTimes> = BTreeMap::new();
         for stall in &self.stalls {
             let kind = if stall.overlapping {
                 OVERLAPPING
@@ -208,17 +208,17 @@ impl Report {
     }
 
     /// For programs.
-    pub fn json(&self, expected: Option<Expected>) -> Value {
-        let classes: serde_json::Map<String, Value> = Class::ALL
+    pub fn json(&self, expected: Option<ExpectedFailure>) -> Value {
+        let classes: serde_json::Map<String, Value> = FindingClass::ALL
             .into_iter()
             .map(|class| {
                 let tally = self.findings.of(class);
                 let examples: Vec<Value> = tally
                     .examples
                     .iter()
-                    .map(|(at, words)| json!({"at_us": at, "what": words}))
+                    .map(|(at, description)| json!({"at_us": at, "what": description}))
                     .collect();
-                let value = json!({"violations": tally.violations, "excused": tally.excused, "examples": examples});
+                let value = json!({"violations": tally.violations, "excused": tally.tolerated, "examples": examples});
                 (class.name().to_owned(), value)
             })
             .collect();
@@ -240,11 +240,11 @@ impl Report {
         let counts = &self.counts;
         json!({
             "seed": self.seed,
-            "good": self.is_good(expected),
+            "good": self.passed(expected),
             "violations": self.violations(),
-            "namespaces": self.confined.is_none(),
+            "namespaces": self.loopback_reason.is_none(),
             "rounds": self.rounds,
-            "loaded_us": self.loaded,
+            "loaded_us": self.load_time,
             "faults": FaultKind::ALL.map(|kind| {
                 json!({"kind": kind.name(), "count": self.faults.iter().filter(|(other, _)| *other == kind).count()})
             }),
@@ -265,7 +265,7 @@ impl Report {
 
 /// The times of one kind of faults.
 #[derive(Debug, Default)]
-struct Times {
+struct StallTimes {
     faults: usize,
     flow: Vec<Micros>,
     slowest: Vec<Micros>,
@@ -275,7 +275,7 @@ struct Times {
 mod tests {
     use super::*;
 
-    fn report(classes: &[Class]) -> Report {
+    fn report(classes: &[FindingClass]) -> Report {
         let mut verdict = Verdict::default();
         for class in classes {
             verdict
@@ -289,24 +289,24 @@ mod tests {
             slowest: Some(500_000),
         }];
         let mut report = Report::new(5, None, vec![PathBuf::from("node1.log")]);
-        report.absorb(&History::default(), verdict);
+        report.add_round(&History::default(), verdict);
         report
     }
 
     #[test]
-    fn a_violation_fails_the_run_unless_it_is_expected() {
-        assert!(report(&[]).is_good(None));
-        assert!(!report(&[]).is_good(Some(Expected::Any)));
-        let lost = report(&[Class::Lost]);
-        assert!(!lost.is_good(None));
-        assert!(lost.is_good(Some(Expected::Any)));
-        assert!(lost.is_good(Some(Expected::Class(Class::Lost))));
-        assert!(!lost.is_good(Some(Expected::Class(Class::Phantom))));
+    fn violation_fails_run_unless_expected() {
+        assert!(report(&[]).passed(None));
+        assert!(!report(&[]).passed(Some(ExpectedFailure::Any)));
+        let lost = report(&[FindingClass::Lost]);
+        assert!(!lost.passed(None));
+        assert!(lost.passed(Some(ExpectedFailure::Any)));
+        assert!(lost.passed(Some(ExpectedFailure::Class(FindingClass::Lost))));
+        assert!(!lost.passed(Some(ExpectedFailure::Class(FindingClass::Phantom))));
     }
 
     #[test]
-    fn both_forms_tell_what_is_wrong_and_where_the_logs_are() {
-        let text = report(&[Class::Lost]).text(None);
+    fn text_and_json_include_violations_and_logs() {
+        let text = report(&[FindingClass::Lost]).text(None);
         for part in [
             "lost at 1.500 s: message 7",
             "480.0",
@@ -315,7 +315,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
-        let json = report(&[Class::Lost]).json(None);
+        let json = report(&[FindingClass::Lost]).json(None);
         assert_eq!(json["classes"]["lost"]["violations"], 1);
         assert_eq!(json["stalls"]["kill"]["flow_us"]["p99"], 480_000);
         assert_eq!(json["good"], false);

@@ -11,23 +11,23 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::checker::{Limits, SECOND, check};
+use crate::checker::{CheckLimits, SECOND, check};
 use crate::cli::Cli;
-use crate::conductor::Conductor;
+use crate::conductor::FaultScheduler;
 use crate::consumer::Consumer;
-use crate::faults::Plan;
+use crate::faults::FaultPlan;
 use crate::history::{ConsumerLog, FaultKind, History, PublisherLog};
 use crate::interrupt::Interrupt;
 use crate::network::{NODES, Network};
 use crate::nodes::Nodes;
 use crate::publisher::Publisher;
 use crate::report::Report;
-use crate::shared::{Phase, Shared, micros};
+use crate::shared::{Phase, RoundState, micros};
 
 /// The longest round.
-const ROUND: Duration = Duration::from_secs(120);
+const MAX_ROUND_DURATION: Duration = Duration::from_secs(120);
 /// A first start makes the cluster, elects leaders and may share two cores with a build.
-const FIRST_START: Duration = Duration::from_secs(90);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 /// Queues of each type.
 const QUEUES: usize = 4;
 const TYPES: [&str; 2] = ["quorum", "classic"];
@@ -39,22 +39,22 @@ const BACKLOG: u64 = 20_000;
 const MARKER: &str = "crash-test";
 
 /// Runs the test; `confined` says why there are no network namespaces, if there are none.
-pub fn run(cli: &Cli, confined: Option<String>) -> Result<Report> {
+pub fn run(cli: &Cli, loopback_reason: Option<String>) -> Result<Report> {
     let interrupt = Interrupt::watch()?;
     let seed = cli.seed.unwrap_or_else(|| StdRng::from_os_rng().random());
-    let network = if confined.is_some() {
+    let network = if loopback_reason.is_some() {
         Network::loopback()?
     } else {
         Network::namespaces().context("cannot make the nodes' network")?
     };
     let mut kinds = cli.kinds.0.clone();
-    if confined.is_some() {
+    if loopback_reason.is_some() {
         kinds.retain(|kind| *kind != FaultKind::Partition);
     }
     println!(
         "crash test: seed {seed}, {:.1} min; nodes {}",
         cli.minutes.as_secs_f64() / 60.0,
-        match &confined {
+        match &loopback_reason {
             None => "in network namespaces".to_owned(),
             Some(reason) => format!("on loopback, without partitions ({reason})"),
         }
@@ -63,17 +63,17 @@ pub fn run(cli: &Cli, confined: Option<String>) -> Result<Report> {
     let nodes = Nodes::prepare(network, &cli.warren, &cli.certificates, &cli.data_dir)?;
     let logs = nodes.logs();
     let epoch = Instant::now();
-    let plan = Plan::new(seed, &kinds, NODES, cli.interval);
-    let mut conductor = Conductor::new(nodes, plan, interrupt, epoch, cli.hang_limit);
-    conductor.start(FIRST_START)?;
+    let plan = FaultPlan::new(seed, &kinds, NODES, cli.interval);
+    let mut scheduler = FaultScheduler::new(nodes, plan, interrupt, epoch, cli.hang_limit);
+    scheduler.start(STARTUP_TIMEOUT)?;
     let queues: Vec<(String, &'static str)> = TYPES
         .iter()
         .flat_map(|kind| (1..=QUEUES).map(move |number| (format!("crash.{kind}.{number}"), *kind)))
         .collect();
-    conductor.declare(&queues)?;
+    scheduler.declare(&queues)?;
 
-    let mut report = Report::new(seed, confined, logs);
-    let rounds = cli.minutes.as_secs_f64() / ROUND.as_secs_f64();
+    let mut report = Report::new(seed, loopback_reason, logs);
+    let rounds = cli.minutes.as_secs_f64() / MAX_ROUND_DURATION.as_secs_f64();
     let rounds = (rounds.ceil() as u32).max(1);
     for round in 0..rounds {
         let context = Round {
@@ -81,17 +81,17 @@ pub fn run(cli: &Cli, confined: Option<String>) -> Result<Report> {
             seed,
             number: u16::try_from(round).unwrap_or(u16::MAX),
             epoch,
-            lasts: cli.minutes / rounds,
+            duration: cli.minutes / rounds,
             queues: queues.iter().map(|(name, _)| name.clone()).collect(),
         };
         let last = round + 1 == rounds;
-        let good = context.run(&mut conductor, last, &mut report)?;
-        if !good && !last {
+        let passed = context.run(&mut scheduler, last, &mut report)?;
+        if !passed && !last {
             println!("stopping after round {} of {rounds}", round + 1);
             break;
         }
     }
-    conductor.abandon();
+    scheduler.kill_all();
     let keep = report.violations() > 0;
     if !keep {
         clear(&cli.data_dir)?;
@@ -105,15 +105,15 @@ struct Round<'a> {
     seed: u64,
     number: u16,
     epoch: Instant,
-    lasts: Duration,
+    duration: Duration,
     queues: Vec<String>,
 }
 
 impl Round<'_> {
     /// Runs and judges it; says whether nothing is wrong.
-    fn run(&self, conductor: &mut Conductor, last: bool, report: &mut Report) -> Result<bool> {
+    fn run(&self, scheduler: &mut FaultScheduler, last: bool, report: &mut Report) -> Result<bool> {
         let rate = f64::from(self.cli.rate) / (NODES * CLIENTS) as f64;
-        let shared = Shared::new(
+        let shared = RoundState::new(
             self.epoch,
             self.seed,
             self.number,
@@ -122,56 +122,56 @@ impl Round<'_> {
             BACKLOG,
         );
         let begin = shared.now();
-        let (publishers, consumers) = self.clients(conductor, &shared)?;
+        let (publishers, consumers) = self.run_clients(scheduler, &shared)?;
         if last {
-            conductor.finish()?;
+            scheduler.finish()?;
         }
         let history = History {
             queues: self.queues.clone(),
             publishers,
             consumers,
-            faults: std::mem::take(&mut conductor.faults),
-            incidents: std::mem::take(&mut conductor.incidents),
+            faults: std::mem::take(&mut scheduler.faults),
+            incidents: std::mem::take(&mut scheduler.incidents),
             begin,
             end: shared.now(),
         };
-        let limits = Limits {
+        let limits = CheckLimits {
             hang: micros(self.cli.hang_limit),
             grace: 5 * SECOND,
-            notice: 2 * SECOND,
+            disconnect_delay: 2 * SECOND,
         };
         let verdict = check(&history, &limits);
-        let good = verdict.findings.violations() == 0;
-        report.absorb(&history, verdict);
-        Ok(good)
+        let passed = verdict.findings.violations() == 0;
+        report.add_round(&history, verdict);
+        Ok(passed)
     }
 
     /// Runs the clients while the conductor conducts; their logs.
-    fn clients(
+    fn run_clients(
         &self,
-        conductor: &mut Conductor,
-        shared: &Shared,
+        scheduler: &mut FaultScheduler,
+        shared: &RoundState,
     ) -> Result<(Vec<PublisherLog>, Vec<ConsumerLog>)> {
-        let until = Instant::now() + self.lasts;
-        let address = |conductor: &Conductor, number: usize| {
+        let until = Instant::now() + self.duration;
+        let address = |scheduler: &FaultScheduler, number: usize| {
             let node = number % NODES;
-            (node, conductor.nodes.network().addresses(node).amqp)
+            (node, scheduler.nodes.network().addresses(node).amqp)
         };
         std::thread::scope(|scope| {
             // However the conductor ends, the clients do too.
             let _close = CloseOnDrop(shared);
             let (mut publishers, mut consumers) = (Vec::new(), Vec::new());
             for number in 0..NODES * CLIENTS {
-                let (node, address) = address(conductor, number);
+                let (node, address) = address(scheduler, number);
                 let seed = self.seed ^ u64::from(self.number) << 32 ^ (number as u64 + 1) << 8;
                 let consumer = Consumer::new(shared, number, node, address, seed | 1);
                 consumers.push(scope.spawn(|| consumer.run()));
                 let publisher = Publisher::new(shared, number as u16, node, address, seed);
                 publishers.push(scope.spawn(|| publisher.run()));
             }
-            let conducted = conductor.round(shared, until);
-            if conducted.is_err() {
-                conductor.abandon();
+            let result = scheduler.round(shared, until);
+            if result.is_err() {
+                scheduler.kill_all();
             }
             shared.enter(Phase::Close);
             let failed = |_| anyhow!("a client of the test panicked");
@@ -183,12 +183,12 @@ impl Round<'_> {
                 .into_iter()
                 .map(|client| client.join().map_err(failed))
                 .collect::<Result<_>>()?;
-            conducted.map(|()| (publishers, consumers))
+            result.map(|()| (publishers, consumers))
         })
     }
 }
 
-struct CloseOnDrop<'a>(&'a Shared);
+struct CloseOnDrop<'a>(&'a RoundState);
 
 impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
@@ -197,10 +197,10 @@ impl Drop for CloseOnDrop<'_> {
 }
 
 /// Makes the data folder, empty of an earlier run; a folder of anything else is left alone.
-fn prepare(folder: &Path) -> Result<()> {
-    let shown = folder.display();
-    if folder.exists() && !folder.join(MARKER).exists() {
-        let empty = fs::read_dir(folder)
+fn prepare(directory: &Path) -> Result<()> {
+    let shown = directory.display();
+    if directory.exists() && !directory.join(MARKER).exists() {
+        let empty = fs::read_dir(directory)
             .with_context(|| format!("cannot read {shown}"))?
             .next()
             .is_none();
@@ -209,15 +209,15 @@ fn prepare(folder: &Path) -> Result<()> {
             "{shown} is not empty and holds no earlier crash test; give another --data-dir, or empty it"
         );
     }
-    clear(folder)?;
-    fs::create_dir_all(folder).with_context(|| format!("cannot make {shown}"))?;
-    fs::write(folder.join(MARKER), "").with_context(|| format!("cannot write in {shown}"))
+    clear(directory)?;
+    fs::create_dir_all(directory).with_context(|| format!("cannot make {shown}"))?;
+    fs::write(directory.join(MARKER), "").with_context(|| format!("cannot write in {shown}"))
 }
 
-fn clear(folder: &Path) -> Result<()> {
-    if folder.exists() {
-        fs::remove_dir_all(folder)
-            .with_context(|| format!("cannot remove {}", folder.display()))?;
+fn clear(directory: &Path) -> Result<()> {
+    if directory.exists() {
+        fs::remove_dir_all(directory)
+            .with_context(|| format!("cannot remove {}", directory.display()))?;
     }
     Ok(())
 }
@@ -227,17 +227,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_strange_folder_is_left_alone_and_an_own_one_is_emptied() {
+    fn prepare_empties_own_directory_and_rejects_unrelated_one() {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join("data");
-        prepare(&folder).unwrap();
-        fs::write(folder.join("old"), "").unwrap();
-        prepare(&folder).unwrap();
-        assert!(!folder.join("old").exists());
+        let directory = root.path().join("data");
+        prepare(&directory).unwrap();
+        fs::write(directory.join("old"), "").unwrap();
+        prepare(&directory).unwrap();
+        assert!(!directory.join("old").exists());
 
-        fs::remove_file(folder.join(MARKER)).unwrap();
-        fs::write(folder.join("precious"), "").unwrap();
-        assert!(prepare(&folder).is_err());
-        assert!(folder.join("precious").exists());
+        fs::remove_file(directory.join(MARKER)).unwrap();
+        fs::write(directory.join("precious"), "").unwrap();
+        assert!(prepare(&directory).is_err());
+        assert!(directory.join("precious").exists());
     }
 }

@@ -13,10 +13,10 @@ use crate::interrupt::{EX_INTERRUPTED, Interrupt};
 
 const TICK: Duration = Duration::from_millis(50);
 /// How long the program inside may take to end after Ctrl-C.
-const GRACE: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The namespaces; `--kill-child` ends the tree when the outer process ends.
-const OWN: [&str; 6] = [
+const UNSHARE_ARGS: [&str; 6] = [
     "--net",
     "--mount",
     "--pid",
@@ -24,24 +24,24 @@ const OWN: [&str; 6] = [
     "--kill-child",
     "--mount-proc",
 ];
-const AS_USER: [&str; 2] = ["--user", "--map-root-user"];
+const USER_NAMESPACE_ARGS: [&str; 2] = ["--user", "--map-root-user"];
 
 /// The outcome of the attempt to run inside.
-pub enum Outcome {
+pub enum SandboxResult {
     /// It ran there, and ended with this code.
     Ran(u8),
     /// It cannot, for this reason.
-    Cannot(String),
+    Unavailable(String),
 }
 
 /// Runs this program again inside, and waits for it.
-pub fn enter() -> Result<Outcome> {
-    let mut arguments: Vec<&str> = OWN.to_vec();
+pub fn enter() -> Result<SandboxResult> {
+    let mut arguments: Vec<&str> = UNSHARE_ARGS.to_vec();
     if !nix::unistd::geteuid().is_root() {
-        arguments.extend(AS_USER);
+        arguments.extend(USER_NAMESPACE_ARGS);
     }
-    if let Err(reason) = attempt(&arguments) {
-        return Ok(Outcome::Cannot(reason));
+    if let Err(reason) = probe_namespaces(&arguments) {
+        return Ok(SandboxResult::Unavailable(reason));
     }
     let interrupt = Interrupt::watch()?;
     let program = std::env::current_exe().context("cannot tell where this program itself is")?;
@@ -53,14 +53,16 @@ pub fn enter() -> Result<Outcome> {
         .arg("--inside")
         .spawn()
         .context("cannot run setpriv (package util-linux)")?;
-    let mut asked: Option<Instant> = None;
+    let mut interrupted_at: Option<Instant> = None;
     loop {
         if let Some(status) = child.try_wait()? {
             let code = status.code().and_then(|code| u8::try_from(code).ok());
-            return Ok(Outcome::Ran(code.unwrap_or(EX_INTERRUPTED)));
+            return Ok(SandboxResult::Ran(code.unwrap_or(EX_INTERRUPTED)));
         }
         // Ctrl-C reaches the program inside too, which then stops its nodes; a signal to this process alone does not.
-        if interrupt.came() && asked.get_or_insert_with(Instant::now).elapsed() > GRACE {
+        if interrupt.is_set()
+            && interrupted_at.get_or_insert_with(Instant::now).elapsed() > SHUTDOWN_TIMEOUT
+        {
             child.kill()?;
         }
         std::thread::sleep(TICK);
@@ -68,7 +70,7 @@ pub fn enter() -> Result<Outcome> {
 }
 
 /// Tries what the network will need, in a tree that ends at once.
-fn attempt(arguments: &[&str]) -> Result<(), String> {
+fn probe_namespaces(arguments: &[&str]) -> Result<(), String> {
     let probe = "mount -t tmpfs tmpfs /run && ip netns add probe && ip link add probe type bridge \
                  && ip link add probe-a type veth peer name probe-b netns probe";
     let output = Command::new("unshare")
@@ -80,6 +82,6 @@ fn attempt(arguments: &[&str]) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(said.lines().last().unwrap_or("unshare fails").to_owned())
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(stderr.lines().last().unwrap_or("unshare fails").to_owned())
 }

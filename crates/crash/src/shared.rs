@@ -19,7 +19,7 @@ pub enum Phase {
 
 /// The round's shared state.
 #[derive(Debug)]
-pub struct Shared {
+pub struct RoundState {
     epoch: Instant,
     /// The run of the test, in every message.
     pub run: u64,
@@ -35,7 +35,7 @@ pub struct Shared {
     /// Publishes.
     pub published: AtomicU64,
     /// Publishes whose answer is awaited, on connections that live.
-    pub unanswered: AtomicU64,
+    pub unconfirmed: AtomicU64,
     /// Publishes that were confirmed.
     pub confirmed: AtomicU64,
     /// Deliveries that were acknowledged.
@@ -45,14 +45,14 @@ pub struct Shared {
     /// Deliveries.
     pub delivered: AtomicU64,
     /// Deliveries that consumers hold.
-    pub held: AtomicU64,
+    pub unacked: AtomicU64,
     /// When the last delivery came.
     pub last_delivery: AtomicU64,
     /// Clients that are connected.
     pub connected: AtomicU64,
 }
 
-impl Shared {
+impl RoundState {
     /// A round that begins now.
     pub fn new(
         epoch: Instant,
@@ -72,12 +72,12 @@ impl Shared {
             backlog,
             phase: AtomicU8::new(Phase::Load as u8),
             published: zero(),
-            unanswered: zero(),
+            unconfirmed: zero(),
             confirmed: zero(),
             acked: zero(),
             written_off: zero(),
             delivered: zero(),
-            held: zero(),
+            unacked: zero(),
             last_delivery: zero(),
             connected: zero(),
         }
@@ -103,7 +103,7 @@ impl Shared {
     }
 
     /// How many messages wait in the queues, about.
-    pub fn waiting(&self) -> u64 {
+    pub fn estimated_backlog(&self) -> u64 {
         let gone = self.acked.load(Ordering::Relaxed) + self.written_off.load(Ordering::Relaxed);
         self.confirmed.load(Ordering::Relaxed).saturating_sub(gone)
     }
@@ -111,7 +111,7 @@ impl Shared {
     /// Waits no longer for messages that were confirmed and have not come.
     pub fn write_off(&self) {
         self.written_off
-            .fetch_add(self.waiting(), Ordering::Relaxed);
+            .fetch_add(self.estimated_backlog(), Ordering::Relaxed);
     }
 }
 
@@ -126,6 +126,6 @@ pub fn add(counter: &AtomicU64, count: u64) {
 }
 
 /// Takes from a counter.
-pub fn take(counter: &AtomicU64, count: u64) {
+pub fn subtract(counter: &AtomicU64, count: u64) {
     counter.fetch_sub(count, Ordering::Relaxed);
 }

@@ -1,8 +1,8 @@
 //! A client's connection with one channel: never blocks longer than it is told to, and takes in whole messages.
 //!
-//! Flow: the owner puts methods and contents into the output ([`Wire::send`], [`Wire::publish`]),
-//! calls [`Wire::pump`], which writes what the socket takes and reads what has come, and takes
-//! events out with [`Wire::event`] until there are none. Events that came before the connection
+//! Flow: the owner puts methods and contents into the output ([`AmqpConnection::send`], [`AmqpConnection::publish`]),
+//! calls [`AmqpConnection::pump`], which writes what the socket takes and reads what has come, and takes
+//! events out with [`AmqpConnection::event`] until there are none. Events that came before the connection
 //! ended are handed out before its end is.
 
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -14,27 +14,28 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use thiserror::Error;
 use warren_client::{
-    Answer, Assembler, Closed, End, Event, FRAME_MAX, Handshake, Input, Login, Scope, request,
+    Assembler, CloseScope, Closed, Event, FRAME_MAX, Handshake, Login, ReceiveBuffer, ReplyMethod,
+    Termination, request,
 };
 use warren_protocol::{Method, QueueDeclare, Table, TableBuilder};
 
 /// How long connecting may take, and each answer to a request.
-const ANSWER: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bytes that one turn reads at most, so that a flood does not keep its client from writing.
-const TURN: usize = 1 << 20;
+const MAX_READ_BYTES: usize = 1 << 20;
 
 /// Why a connection is over.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum Gone {
+pub enum ConnectionError {
     /// It cannot be made, has been closed, or is broken.
     #[error("{0}")]
     Lost(String),
     /// The broker has sent what the protocol does not allow.
     #[error("{0}")]
-    Broken(String),
+    Protocol(String),
 }
 
-impl From<std::io::Error> for Gone {
+impl From<std::io::Error> for ConnectionError {
     fn from(error: std::io::Error) -> Self {
         Self::Lost(error.to_string())
     }
@@ -42,26 +43,26 @@ impl From<std::io::Error> for Gone {
 
 /// The connection.
 #[derive(Debug)]
-pub struct Wire {
+pub struct AmqpConnection {
     socket: TcpStream,
-    input: Input,
+    input: ReceiveBuffer,
     output: Vec<u8>,
     /// How much of the output has been written.
     written: usize,
     frame_max: u32,
     assembler: Assembler,
-    end: Option<Gone>,
+    end: Option<ConnectionError>,
 }
 
-impl Wire {
+impl AmqpConnection {
     /// Connects as guest to the virtual host `/` and opens the channel.
-    pub fn open(address: SocketAddr, name: &str) -> Result<Self, Gone> {
-        let socket = TcpStream::connect_timeout(&address, ANSWER)?;
+    pub fn open(address: SocketAddr, name: &str) -> Result<Self, ConnectionError> {
+        let socket = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
         let mut wire = Self {
             socket,
-            input: Input::default(),
+            input: ReceiveBuffer::default(),
             output: Vec::new(),
             written: 0,
             frame_max: FRAME_MAX,
@@ -74,40 +75,45 @@ impl Wire {
             channel_max: 16,
             ..Login::guest()
         });
-        while let Some((bytes, answer)) = handshake.step() {
+        while let Some((bytes, response)) = handshake.step() {
             wire.output.extend(bytes);
-            if let Some(answer) = answer {
-                wire.frame_max = handshake.negotiate(wire.expect(answer)?);
+            if let Some(response) = response {
+                wire.frame_max = handshake.negotiate(wire.expect(response)?);
             }
         }
         Ok(wire)
     }
 
     /// Declares a durable queue of this type, or only asks for it; answers how many messages are ready.
-    pub fn declare(&mut self, queue: &str, kind: &str, passive: bool) -> Result<u32, Gone> {
+    pub fn declare(
+        &mut self,
+        queue: &str,
+        kind: &str,
+        passive: bool,
+    ) -> Result<u32, ConnectionError> {
         let mut arguments = TableBuilder::new();
         arguments.put("x-queue-type", &kind.into());
-        let answer = self.call(QueueDeclare {
+        let response = self.call(QueueDeclare {
             passive,
             arguments: arguments.as_table(),
             ..request::declare_queue(queue, true)
         })?;
-        if let Answer::Declared { ready, .. } = answer {
+        if let ReplyMethod::Declared { ready, .. } = response {
             return Ok(ready);
         }
-        Err(Gone::Broken(format!(
-            "{answer:?} instead of queue.declare-ok"
+        Err(ConnectionError::Protocol(format!(
+            "{response:?} instead of queue.declare-ok"
         )))
     }
 
     /// Closes in order: what was sent before has then arrived.
-    pub fn close(mut self) -> Result<(), Gone> {
+    pub fn close(mut self) -> Result<(), ConnectionError> {
         self.send(request::close());
         // Deliveries that are under way when it is sent are not ours any more.
-        let deadline = Instant::now() + ANSWER;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             let event = self.next(deadline, "connection.close-ok")?;
-            if event == Event::Answer(Answer::Other("connection.close-ok")) {
+            if event == Event::Reply(ReplyMethod::Other("connection.close-ok")) {
                 return Ok(());
             }
         }
@@ -130,30 +136,37 @@ impl Wire {
     }
 
     /// Sends a method and waits for its answer.
-    pub fn call<'a>(&mut self, method: impl Into<Method<'a>>) -> Result<Answer, Gone> {
+    pub fn call<'a>(
+        &mut self,
+        method: impl Into<Method<'a>>,
+    ) -> Result<ReplyMethod, ConnectionError> {
         let method = method.into();
         self.send(method);
-        self.expect(request::answer_to(&method))
+        self.expect(request::reply_name_for(&method))
     }
 
-    fn expect(&mut self, name: &str) -> Result<Answer, Gone> {
-        let event = self.next(Instant::now() + ANSWER, name)?;
-        if let Event::Answer(answer) = event
-            && answer.name() == name
+    fn expect(&mut self, name: &str) -> Result<ReplyMethod, ConnectionError> {
+        let event = self.next(Instant::now() + RESPONSE_TIMEOUT, name)?;
+        if let Event::Reply(response) = event
+            && response.name() == name
         {
-            return Ok(answer);
+            return Ok(response);
         }
-        Err(Gone::Broken(format!("{event:?} instead of {name}")))
+        Err(ConnectionError::Protocol(format!(
+            "{event:?} instead of {name}"
+        )))
     }
 
-    fn next(&mut self, deadline: Instant, awaited: &str) -> Result<Event, Gone> {
+    fn next(&mut self, deadline: Instant, awaited: &str) -> Result<Event, ConnectionError> {
         loop {
             if let Some(event) = self.event()? {
                 return Ok(event);
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(Gone::Lost(format!("no {awaited} within {ANSWER:?}")));
+                return Err(ConnectionError::Lost(format!(
+                    "no {awaited} within {RESPONSE_TIMEOUT:?}"
+                )));
             }
             self.pump(left);
         }
@@ -168,7 +181,7 @@ impl Wire {
         }
     }
 
-    fn try_pump(&mut self, wait: Duration) -> Result<(), Gone> {
+    fn try_pump(&mut self, wait: Duration) -> Result<(), ConnectionError> {
         self.flush()?;
         let mut flags = PollFlags::POLLIN;
         flags.set(PollFlags::POLLOUT, self.unwritten() > 0);
@@ -178,13 +191,13 @@ impl Wire {
         match poll(&mut polled, PollTimeout::from(millis)) {
             Ok(0) | Err(Errno::EINTR) => return Ok(()),
             Ok(_) => {}
-            Err(error) => return Err(Gone::Lost(format!("poll: {error}"))),
+            Err(error) => return Err(ConnectionError::Lost(format!("poll: {error}"))),
         }
         self.flush()?;
         self.fill()
     }
 
-    fn flush(&mut self) -> Result<(), Gone> {
+    fn flush(&mut self) -> Result<(), ConnectionError> {
         while self.unwritten() > 0 {
             match self.socket.write(&self.output[self.written..]) {
                 Ok(count) => self.written += count,
@@ -204,11 +217,15 @@ impl Wire {
         Ok(())
     }
 
-    fn fill(&mut self) -> Result<(), Gone> {
+    fn fill(&mut self) -> Result<(), ConnectionError> {
         let mut read = 0;
-        while read < TURN {
+        while read < MAX_READ_BYTES {
             match self.input.read_from(&mut (&self.socket).take(64 * 1024)) {
-                Ok(0) => return Err(Gone::Lost("the broker closed the socket".to_owned())),
+                Ok(0) => {
+                    return Err(ConnectionError::Lost(
+                        "the broker closed the socket".to_owned(),
+                    ));
+                }
                 Ok(count) => read += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -219,18 +236,22 @@ impl Wire {
     }
 
     /// The next event, if one has come; the connection's end comes after all events that came before it.
-    pub fn event(&mut self) -> Result<Option<Event>, Gone> {
+    pub fn event(&mut self) -> Result<Option<Event>, ConnectionError> {
         match self.assembler.next(&mut self.input, self.frame_max) {
             Ok(None) => self.end.clone().map_or(Ok(None), Err),
-            Ok(Some(Event::Got(_))) => Err(Gone::Broken("basic.get-ok without a get".to_owned())),
+            Ok(Some(Event::GetOk(_))) => Err(ConnectionError::Protocol(
+                "basic.get-ok without a get".to_owned(),
+            )),
             Ok(event) => Ok(event),
-            Err(End::Broken(why)) => Err(Gone::Broken(why)),
-            Err(End::Closed(Closed { scope, code, text })) => {
-                if scope == Scope::Connection {
+            Err(Termination::ProtocolViolation(why)) => Err(ConnectionError::Protocol(why)),
+            Err(Termination::Closed(Closed { scope, code, text })) => {
+                if scope == CloseScope::Connection {
                     self.send(Method::ConnectionCloseOk);
                     let _ = self.flush();
                 }
-                Err(Gone::Lost(format!("{scope} closed: {code} {text}")))
+                Err(ConnectionError::Lost(format!(
+                    "{scope} closed: {code} {text}"
+                )))
             }
         }
     }

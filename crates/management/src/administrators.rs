@@ -5,7 +5,7 @@
 //! stopped: then, too, `warren recover-admin` is the way back.
 
 use crate::error::Error;
-use crate::extract::Parameters;
+use crate::extract::QueryParams;
 use std::collections::BTreeMap;
 use warren_model::command::User;
 use warren_node::Node;
@@ -13,20 +13,20 @@ use warren_node::Node;
 /// Whether a user can log in to the API and do everything there. It takes a password: a certificate
 /// opens AMQP alone, where no user can be changed.
 pub(crate) fn is_administrator(user: &User) -> bool {
-    !user.password_hash.is_empty() && has_tag(user)
+    !user.password_hash.is_empty() && has_administrator_tag(user)
 }
 
 /// Whether a user is an administrator once it has a password.
-pub(crate) fn has_tag(user: &User) -> bool {
+pub(crate) fn has_administrator_tag(user: &User) -> bool {
     user.tags.iter().any(|tag| tag == "administrator")
 }
 
 /// Refuses a change that takes the last administrators away, unless the request forces it. `after`:
 /// the users that change, and whether each will be an administrator who can log in; of one that
 /// comes twice the last word counts.
-pub(crate) fn check<'a>(
+pub(crate) fn check_administrator_remains<'a>(
     node: &Node,
-    parameters: &Parameters,
+    parameters: &QueryParams,
     after: impl IntoIterator<Item = (&'a str, bool)>,
 ) -> Result<(), Error> {
     let after: BTreeMap<&str, bool> = after.into_iter().collect();
@@ -51,7 +51,7 @@ pub(crate) fn check<'a>(
 }
 
 /// The message for a failed login: the way back, if nobody could do everything.
-pub(crate) fn login_failed(node: &Node) -> &'static str {
+pub(crate) fn login_failed_message(node: &Node) -> &'static str {
     if node.metadata().table().read().users().any(is_administrator) {
         "Login failed"
     } else {

@@ -1,18 +1,18 @@
 //! An AMQP client of the node's own, inside the process: the API gets, purges and deletes through a
 //! session like everybody's.
 //!
-//! Flow: [`Client::open`] gives one end of a pipe to [`Node::serve`] and logs in on the other as the user who asks over HTTP, from that user's address;
-//! an operation or two follow, then [`Client::close`]. Dropping a client ends its session, too: what it got and did not settle goes back to the queue.
+//! Flow: [`LocalClient::open`] gives one end of a pipe to [`Node::serve`] and logs in on the other as the user who asks over HTTP, from that user's address;
+//! an operation or two follow, then [`LocalClient::close`]. Dropping a client ends its session, too: what it got and did not settle goes back to the queue.
 //! Invariants: permissions, checks and replies are AMQP's, since they are made by the same code; all waits together end at one deadline.
 
-use crate::access::Login;
+use crate::access::HttpLogin;
 use crate::error::Error;
 use bytes::{Buf, Bytes, BytesMut};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout_at};
-use warren_client::{Answer, Assembler, Closed, End, Event, Handshake, request};
+use warren_client::{Assembler, Closed, Event, Handshake, ReplyMethod, Termination, request};
 use warren_model::Refusal;
 use warren_node::Node;
 use warren_protocol::{
@@ -21,12 +21,12 @@ use warren_protocol::{
 };
 
 /// For all that a client does, from opening to closing.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
+pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that may be on their way through the pipe, each way.
 const PIPE_BYTES: usize = 64 * 1024;
 
 /// A session with one channel.
-pub(crate) struct Client {
+pub(crate) struct LocalClient {
     node: Arc<Node>,
     stream: DuplexStream,
     incoming: BytesMut,
@@ -36,7 +36,7 @@ pub(crate) struct Client {
 
 /// A message that was got.
 #[derive(Debug)]
-pub(crate) struct Got {
+pub(crate) struct FetchedMessage {
     pub(crate) redelivered: bool,
     pub(crate) exchange: String,
     pub(crate) routing_key: String,
@@ -49,7 +49,7 @@ pub(crate) struct Got {
 
 /// The way to settle messages that were got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Settle {
+pub(crate) enum SettleMode {
     Ack,
     /// Dropped or dead-lettered.
     Reject,
@@ -57,15 +57,15 @@ pub(crate) enum Settle {
 }
 
 /// A short string of a name in a path, which may be too long for one.
-fn short<'a>(what: &str, name: &'a str) -> Result<ShortStr<'a>, Error> {
-    crate::check_name(what, name)?;
+fn to_short_str<'a>(label: &str, name: &'a str) -> Result<ShortStr<'a>, Error> {
+    crate::check_name(label, name)?;
     Ok(ShortStr::truncated(name))
 }
 
-fn ended(end: impl Into<End>) -> Error {
+fn close_error(end: impl Into<Termination>) -> Error {
     let (code, text) = match end.into() {
-        End::Closed(Closed { code, text, .. }) => (code, text),
-        End::Broken(why) => {
+        Termination::Closed(Closed { code, text, .. }) => (code, text),
+        Termination::ProtocolViolation(why) => {
             return Error::unavailable(format!("the node's own session cannot be read: {why}"));
         }
     };
@@ -81,46 +81,50 @@ fn ended(end: impl Into<End>) -> Error {
     }
 }
 
-impl Client {
+impl LocalClient {
     /// Opens a session in a virtual host.
-    pub(crate) async fn open(node: &Arc<Node>, login: &Login, vhost: &str) -> Result<Self, Error> {
+    pub(crate) async fn open(
+        node: &Arc<Node>,
+        login: &HttpLogin,
+        vhost: &str,
+    ) -> Result<Self, Error> {
         let mut handshake = Handshake::new(warren_client::Login {
             user: &login.user,
             password: &login.password,
-            vhost: short("name of the virtual host", vhost)?,
+            vhost: to_short_str("name of the virtual host", vhost)?,
             properties: &[("connection_name", "HTTP API")],
             // Else a refused login would be told by closing the pipe without a word.
             capabilities: &["authentication_failure_close"],
             channel_max: 1,
             heartbeat_s: 0,
         });
-        let (stream, far) = tokio::io::duplex(PIPE_BYTES);
-        tokio::spawn(node.clone().serve(far, login.peer));
+        let (stream, server_end) = tokio::io::duplex(PIPE_BYTES);
+        tokio::spawn(node.clone().serve(server_end, login.peer));
         let mut client = Self {
             node: node.clone(),
             stream,
             incoming: BytesMut::new(),
             assembler: Assembler::default(),
-            deadline: Instant::now() + DEADLINE,
+            deadline: Instant::now() + SESSION_TIMEOUT,
         };
-        while let Some((bytes, answer)) = handshake.step() {
+        while let Some((bytes, reply)) = handshake.step() {
             client.write(&bytes).await?;
-            if let Some(answer) = answer {
-                handshake.negotiate(client.expect(answer).await?);
+            if let Some(reply) = reply {
+                handshake.negotiate(client.expect(reply).await?);
             }
         }
         Ok(client)
     }
 
     /// How long the client may still take.
-    pub(crate) fn left(&self) -> Duration {
+    pub(crate) fn time_remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
     /// Declares a queue that is durable and nothing else.
     pub(crate) async fn declare(&mut self, queue: &str) -> Result<(), Error> {
         let declare = QueueDeclare {
-            queue: short("name of the queue", queue)?,
+            queue: to_short_str("name of the queue", queue)?,
             durable: true,
             ..QueueDeclare::default()
         };
@@ -128,20 +132,20 @@ impl Client {
     }
 
     /// Gets a message, to be settled, if there is one.
-    pub(crate) async fn get(&mut self, queue: &str) -> Result<Option<Got>, Error> {
+    pub(crate) async fn get(&mut self, queue: &str) -> Result<Option<FetchedMessage>, Error> {
         let get = BasicGet {
-            queue: short("name of the queue", queue)?,
+            queue: to_short_str("name of the queue", queue)?,
             no_ack: false,
         };
         self.write(&request::frame(get)).await?;
-        let event = self.event("basic.get-ok").await?;
-        if event == Event::Answer(Answer::Other("basic.get-empty")) {
+        let event = self.next_event("basic.get-ok").await?;
+        if event == Event::Reply(ReplyMethod::Other("basic.get-empty")) {
             return Ok(None);
         }
-        let Event::Got(got) = event else {
-            return Err(astray("basic.get-ok"));
+        let Event::GetOk(got) = event else {
+            return Err(unexpected_reply("basic.get-ok"));
         };
-        Ok(Some(Got {
+        Ok(Some(FetchedMessage {
             redelivered: got.redelivered,
             exchange: got.exchange,
             routing_key: got.key,
@@ -152,22 +156,22 @@ impl Client {
     }
 
     /// Settles all that was got from a queue, and waits until its owner has done so: whoever looks afterwards sees it.
-    pub(crate) async fn settle_all(&mut self, queue: &str, how: Settle) -> Result<(), Error> {
+    pub(crate) async fn settle_all(&mut self, queue: &str, mode: SettleMode) -> Result<(), Error> {
         let (delivery_tag, multiple) = (0, true);
         let nack = |requeue| BasicNack {
             delivery_tag,
             multiple,
             requeue,
         };
-        let method: Method<'_> = match how {
-            Settle::Ack => request::ack(delivery_tag, multiple).into(),
-            Settle::Reject => nack(false).into(),
-            Settle::Requeue => nack(true).into(),
+        let method: Method<'_> = match mode {
+            SettleMode::Ack => request::ack(delivery_tag, multiple).into(),
+            SettleMode::Reject => nack(false).into(),
+            SettleMode::Requeue => nack(true).into(),
         };
         self.write(&request::frame(method)).await?;
         // Settlements have no answer; the owner takes this question after them.
         let count = QueueDeclare {
-            queue: short("name of the queue", queue)?,
+            queue: to_short_str("name of the queue", queue)?,
             passive: true,
             ..QueueDeclare::default()
         };
@@ -177,7 +181,7 @@ impl Client {
     /// Takes all messages that are ready out of a queue.
     pub(crate) async fn purge(&mut self, queue: &str) -> Result<(), Error> {
         let purge = QueuePurge {
-            queue: short("name of the queue", queue)?,
+            queue: to_short_str("name of the queue", queue)?,
             no_wait: false,
         };
         self.call(purge).await
@@ -191,7 +195,7 @@ impl Client {
         if_empty: bool,
     ) -> Result<(), Error> {
         let delete = QueueDelete {
-            queue: short("name of the queue", queue)?,
+            queue: to_short_str("name of the queue", queue)?,
             if_unused,
             if_empty,
             no_wait: false,
@@ -209,34 +213,36 @@ impl Client {
     async fn call<'a>(&mut self, method: impl Into<Method<'a>>) -> Result<(), Error> {
         let method = method.into();
         self.write(&request::frame(method)).await?;
-        self.expect(request::answer_to(&method)).await.map(drop)
+        self.expect(request::reply_name_for(&method))
+            .await
+            .map(drop)
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         match timeout_at(self.deadline, self.stream.write_all(bytes)).await {
             // An error means that the session has ended: why, is among what can still be read.
             Ok(Ok(()) | Err(_)) => Ok(()),
-            Err(_) => Err(self.late("took")),
+            Err(_) => Err(self.timeout_error("took")),
         }
     }
 
     /// The next event, which must be this answer.
-    async fn expect(&mut self, name: &str) -> Result<Answer, Error> {
-        if let Event::Answer(answer) = self.event(name).await?
-            && answer.name() == name
+    async fn expect(&mut self, name: &str) -> Result<ReplyMethod, Error> {
+        if let Event::Reply(reply) = self.next_event(name).await?
+            && reply.name() == name
         {
-            return Ok(answer);
+            return Ok(reply);
         }
-        Err(astray(name))
+        Err(unexpected_reply(name))
     }
 
     /// The next event, whatever it is; but a close is an error.
-    async fn event(&mut self, awaited: &str) -> Result<Event, Error> {
+    async fn next_event(&mut self, expected: &str) -> Result<Event, Error> {
         loop {
-            while let Some(frame) = parse_frame(&self.incoming, 0).map_err(ended)? {
-                let (length, event) = (frame.wire_len(), self.assembler.take(frame));
+            while let Some(frame) = parse_frame(&self.incoming, 0).map_err(close_error)? {
+                let (length, event) = (frame.wire_len(), self.assembler.handle_frame(frame));
                 self.incoming.advance(length);
-                if let Some(event) = event.map_err(ended)? {
+                if let Some(event) = event.map_err(close_error)? {
                     return Ok(event);
                 }
             }
@@ -244,28 +250,28 @@ impl Client {
             match timeout_at(self.deadline, self.stream.read_buf(&mut self.incoming)).await {
                 Ok(Ok(0) | Err(_)) => {
                     return Err(Error::unavailable(format!(
-                        "the session ended before it sent {awaited}"
+                        "the session ended before it sent {expected}"
                     )));
                 }
                 Ok(Ok(_)) => {}
-                Err(_) => return Err(self.late("answered")),
+                Err(_) => return Err(self.timeout_error("answered")),
             }
         }
     }
 
-    fn late(&self, what: &str) -> Error {
-        let why = if self.node.alarms().alarm() {
+    fn timeout_error(&self, activity: &str) -> Error {
+        let cause = if self.node.alarms().is_active() {
             "publishers are blocked: a node is low on memory or disk"
         } else {
             "the queue's owner may be out of reach"
         };
         Error::unavailable(format!(
-            "nobody {what} the request within {} s: {why}; whether it was carried out is not known",
-            DEADLINE.as_secs()
+            "nobody {activity} the request within {} s: {cause}; whether it was carried out is not known",
+            SESSION_TIMEOUT.as_secs()
         ))
     }
 }
 
-fn astray(awaited: &str) -> Error {
-    Error::unavailable(format!("the session sent something other than {awaited}"))
+fn unexpected_reply(expected: &str) -> Error {
+    Error::unavailable(format!("the session sent something other than {expected}"))
 }

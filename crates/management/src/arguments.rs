@@ -61,10 +61,13 @@ fn owned_number(number: &Number) -> Result<OwnedValue, Error> {
 
 /// Raw field table entries as a JSON object. Of entries under one key, the first counts, as in lookups.
 pub(crate) fn to_json(entries: &[u8]) -> Json {
-    Table::parse(entries).map_or_else(|error| Json::String(format!("malformed: {error}")), object)
+    Table::parse(entries).map_or_else(
+        |error| Json::String(format!("malformed: {error}")),
+        table_to_json,
+    )
 }
 
-fn object(table: Table<'_>) -> Json {
+fn table_to_json(table: Table<'_>) -> Json {
     let mut fields = Map::new();
     for (key, value) in table {
         let key = String::from_utf8_lossy(key.as_bytes()).into_owned();
@@ -83,23 +86,25 @@ fn json_value(value: &Value<'_>) -> Json {
         Value::I32(value) => value.into(),
         Value::U32(value) => value.into(),
         Value::I64(value) | Value::L64(value) => value.into(),
-        Value::F32(value) => double(value.into()),
-        Value::F64(value) => double(value),
-        Value::Decimal { scale, value } => double(f64::from(value) / 10f64.powi(scale.into())),
+        Value::F32(value) => double_to_json(value.into()),
+        Value::F64(value) => double_to_json(value),
+        Value::Decimal { scale, value } => {
+            double_to_json(f64::from(value) / 10f64.powi(scale.into()))
+        }
         Value::LongStr(bytes) | Value::Bytes(bytes) => String::from_utf8_lossy(bytes).into(),
         Value::Array(array) => Json::Array(array.iter().map(|value| json_value(&value)).collect()),
         Value::Timestamp(seconds) => seconds.into(),
-        Value::Table(table) => object(table),
+        Value::Table(table) => table_to_json(table),
         Value::Void => Json::Null,
     }
 }
 
-fn double(value: f64) -> Json {
+fn double_to_json(value: f64) -> Json {
     Number::from_f64(value).map_or_else(|| value.to_string().into(), Json::Number)
 }
 
 /// Whether two sets of raw entries are the same but for their order, in which the table does not keep them.
-pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn equal_ignoring_order(a: &[u8], b: &[u8]) -> bool {
     let sorted = |entries| {
         let mut pairs = Table::parse(entries)
             .map(|table| table.to_owned_table().entries)
@@ -130,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn types_are_rabbitmqs() {
+    fn json_values_map_to_rabbitmq_field_types() {
         let bytes = table(json!({"n": 1, "big": -5_000_000_000_i64, "b": true, "s": "1", "f": 1.5, "v": null, "t": {"x": [1, "y", {}]}})).unwrap();
         let table = Table::parse(&bytes).unwrap();
         assert_eq!(table.get("n"), Some(Value::I64(1)));
@@ -156,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_in_comes_out() {
-        let given = json!({"n": 1, "b": false, "s": "ü", "f": 0.25, "v": null, "t": {"x": [1, "y", {"z": []}]}});
-        assert_eq!(to_json(&table(given.clone()).unwrap()), given);
+    fn json_round_trips_through_field_table() {
+        let input = json!({"n": 1, "b": false, "s": "ü", "f": 0.25, "v": null, "t": {"x": [1, "y", {"z": []}]}});
+        assert_eq!(to_json(&table(input.clone()).unwrap()), input);
         assert_eq!(to_json(b""), json!({}));
     }
 
     #[test]
-    fn other_types_have_json() {
+    fn amqp_only_types_convert_to_json() {
         let mut table = OwnedTable::new();
         table
             .put("i", OwnedValue::I32(-7))
@@ -186,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_nowhere_is_refused() {
+    fn json_table_rejects_oversized_values() {
         assert!(table(json!({"n": u64::MAX})).is_err());
         assert!(table(json!({"k".repeat(256): 1})).is_err());
         assert!(table(json!({"k".repeat(255): 1})).is_ok());
@@ -196,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_become_what_they_look_like() {
+    fn text_is_parsed_as_integer_boolean_or_string() {
         assert_eq!(from_text("12"), OwnedValue::I64(12));
         assert_eq!(from_text("true"), OwnedValue::Bool(true));
         assert_eq!(from_text("1.5"), OwnedValue::LongStr(b"1.5".to_vec()));

@@ -1,15 +1,18 @@
 //! Bindings, the default exchange's implicit ones among them: every queue under its own name.
 //!
-//! A binding is named by its two ends and its properties key (see [`name_of`]). In a path that key
+//! A binding is named by its two ends and its properties key (see [`rabbitmq_properties_key`]). In a path that key
 //! stands percent-encoded once more; a client that forgets that is understood, too, where it is
 //! clear what it means.
 
 use crate::access::Access;
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::listing::{Chosen, Fields, Listing, Rows, Text, aside, json};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::listing::{
+    FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response, run_blocking,
+};
 use crate::{
-    CHUNK, Shared, arguments, change_for, check_name, exchange_name, exchanges, phash, queues,
+    CHUNK_SIZE, NodeState, arguments, check_name, exchange_name, exchanges, phash,
+    propose_if_permitted, queues,
 };
 use axum::Extension;
 use axum::extract::State;
@@ -23,34 +26,34 @@ use warren_model::Command;
 use warren_model::command::{Binding, Destination};
 use warren_node::Node;
 use warren_protocol::Table as FieldTable;
-use warren_routing::{BindingCopy, QueueView, Table, Walk, Wanted, properties_key};
+use warren_routing::{BindingCopy, BindingFilter, BindingScan, QueueView, Table, properties_key};
 
 /// The characters escaped in a properties key and in a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// Virtual host, source, `q` or `e`, destination.
-type Ends = (String, String, String, String);
+type BindingPath = (String, String, String, String);
 
 /// Bindings as they are listed.
-struct Bindings;
+struct BindingRows;
 
-impl Rows for Bindings {
+impl RowSource for BindingRows {
     type Item = BindingCopy;
 
-    fn describe(&self, items: &[BindingCopy], fields: &mut impl Fields) {
+    fn write_rows(&self, items: &[BindingCopy], fields: &mut impl FieldSink) {
         for (item, binding) in items.iter().enumerate() {
-            fields.row(item);
+            fields.begin_row(item);
             fields.put("source", || &*binding.source);
             fields.put("vhost", || &*binding.vhost);
-            put_end(binding, fields);
+            put_destination(binding, fields);
             fields.put("arguments", || arguments::to_json(&binding.arguments));
-            fields.put("properties_key", || name_of(binding));
+            fields.put("properties_key", || rabbitmq_properties_key(binding));
         }
     }
 }
 
 /// Where a binding leads, and under which key.
-pub(crate) fn put_end(binding: &BindingCopy, fields: &mut impl Fields) {
+pub(crate) fn put_destination(binding: &BindingCopy, fields: &mut impl FieldSink) {
     let kind = if binding.to_exchange {
         "exchange"
     } else {
@@ -62,24 +65,24 @@ pub(crate) fn put_end(binding: &BindingCopy, fields: &mut impl Fields) {
 }
 
 /// The properties key as RabbitMQ has it: the escaped routing key, and a hash of any arguments.
-fn name_of(binding: &BindingCopy) -> String {
+fn rabbitmq_properties_key(binding: &BindingCopy) -> String {
     let key = properties_key(&binding.key, &[]);
     if binding.arguments.is_empty() {
         return key;
     }
-    let hash = phash::of_table(FieldTable::parse(&binding.arguments).unwrap_or_default());
+    let hash = phash::hash_table(FieldTable::parse(&binding.arguments).unwrap_or_default());
     let hash = URL_SAFE_NO_PAD.encode(hash.to_be_bytes());
     format!("{}~{hash}", key.trim_end_matches('~'))
 }
 
-fn one(binding: BindingCopy) -> Response {
-    let mut text = Text::default();
-    Bindings.describe(&[binding], &mut text);
-    json(text.take())
+fn binding_response(binding: BindingCopy) -> Response {
+    let mut text = JsonWriter::default();
+    BindingRows.write_rows(&[binding], &mut text);
+    raw_json_response(text.take())
 }
 
 /// The default exchange's binding of a queue.
-fn implicit(vhost: &Arc<str>, queue: &str) -> BindingCopy {
+fn implicit_binding(vhost: &Arc<str>, queue: &str) -> BindingCopy {
     BindingCopy {
         vhost: vhost.clone(),
         source: "".into(),
@@ -91,170 +94,189 @@ fn implicit(vhost: &Arc<str>, queue: &str) -> BindingCopy {
 }
 
 pub(crate) async fn list_all(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
+    parameters: QueryParams,
 ) -> Result<Response, Error> {
-    listed(&node, &access, None, &parameters).await
+    list_bindings(&node, &access, None, &parameters).await
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Response, Error> {
-    listed(&node, &access, Some(&vhost), &parameters).await
+    list_bindings(&node, &access, Some(&vhost), &parameters).await
 }
 
-async fn listed(
+async fn list_bindings(
     node: &Node,
     access: &Access,
     vhost: Option<&str>,
-    parameters: &Parameters,
+    parameters: &QueryParams,
 ) -> Result<Response, Error> {
     let listing = Listing::new(parameters)?;
-    let vhosts = access.vhosts(&node.metadata().table().read(), vhost);
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), vhost);
     let mut all = Vec::new();
     for vhost in &vhosts {
-        all.extend(implicit_ones(node, vhost).await);
-        all.extend(copied(node, vhost, Wanted::All).await);
+        all.extend(implicit_bindings(node, vhost).await);
+        all.extend(collect_bindings(node, vhost, BindingFilter::All).await);
     }
-    answer(&listing, all).await
+    listing_response(&listing, all).await
 }
 
-async fn answer(listing: &Listing, bindings: Vec<BindingCopy>) -> Result<Response, Error> {
+async fn listing_response(
+    listing: &Listing,
+    bindings: Vec<BindingCopy>,
+) -> Result<Response, Error> {
     // They have no names.
-    let (mut chosen, fits) = (Chosen::default(), listing.fits(""));
+    let (mut selection, is_match) = (Selection::default(), listing.matches_name(""));
     for binding in bindings {
-        chosen.add(binding, fits);
+        selection.add(binding, is_match);
     }
-    let shown = listing.shown(&Bindings, chosen).await?;
-    Ok(listing.written(Bindings, shown))
+    let selected = listing.select_page(&BindingRows, selection).await?;
+    Ok(listing.respond(BindingRows, selected))
 }
 
-async fn implicit_ones(node: &Node, vhost: &str) -> Vec<BindingCopy> {
+async fn implicit_bindings(node: &Node, vhost: &str) -> Vec<BindingCopy> {
     let (mut all, name) = (Vec::new(), vhost.into());
-    let add = |queue: &QueueView<'_>| all.push(implicit(&name, queue.name));
+    let add = |queue: &QueueView<'_>| all.push(implicit_binding(&name, queue.name));
     queues::for_each(node, vhost, add).await;
     all
 }
 
 /// Bindings in the table's order. Bindings that come or go meanwhile may be missing.
-pub(crate) async fn copied(node: &Node, vhost: &str, wanted: Wanted<'_>) -> Vec<BindingCopy> {
-    let mut walk = Walk::new(vhost, wanted);
+pub(crate) async fn collect_bindings(
+    node: &Node,
+    vhost: &str,
+    wanted: BindingFilter<'_>,
+) -> Vec<BindingCopy> {
+    let mut walk = BindingScan::new(vhost, wanted);
     while node
         .metadata()
         .table()
         .read()
-        .copy_bindings(&mut walk, CHUNK)
+        .copy_bindings(&mut walk, CHUNK_SIZE)
     {
         tokio::task::yield_now().await;
     }
-    let mut copies = walk.copies();
+    let mut copies = walk.into_bindings();
     let sort = move || {
         copies.sort_unstable();
         // One that went and came back may have been copied twice.
         copies.dedup();
         copies
     };
-    aside(sort).await
+    run_blocking(sort).await
 }
 
-pub(crate) async fn of_source(
-    State(node): Shared,
-    Names((vhost, exchange)): Names<(String, String)>,
-    parameters: Parameters,
+pub(crate) async fn list_by_source(
+    State(node): NodeState,
+    PathParams((vhost, exchange)): PathParams<(String, String)>,
+    parameters: QueryParams,
 ) -> Result<Response, Error> {
     let (listing, source) = (Listing::new(&parameters)?, exchange_name(&exchange));
     {
         let table = node.metadata().table().read();
-        let known = table.exchange(&vhost, source);
-        known.ok_or_else(|| exchanges::none(&vhost, source))?;
+        let found = table.exchange(&vhost, source);
+        found.ok_or_else(|| exchanges::exchange_not_found(&vhost, source))?;
     }
     let bindings = if source.is_empty() {
-        implicit_ones(&node, &vhost).await
+        implicit_bindings(&node, &vhost).await
     } else {
-        copied(&node, &vhost, Wanted::From(source)).await
+        collect_bindings(&node, &vhost, BindingFilter::From(source)).await
     };
-    answer(&listing, bindings).await
+    listing_response(&listing, bindings).await
 }
 
-pub(crate) async fn of_exchange(
-    State(node): Shared,
-    Names((vhost, exchange)): Names<(String, String)>,
-    parameters: Parameters,
+pub(crate) async fn list_to_exchange(
+    State(node): NodeState,
+    PathParams((vhost, exchange)): PathParams<(String, String)>,
+    parameters: QueryParams,
 ) -> Result<Response, Error> {
     let listing = Listing::new(&parameters)?;
-    let end = Destination::Exchange(exchange_name(&exchange).to_owned());
-    answer(&listing, to(&node, &vhost, None, &end).await?).await
+    let destination = Destination::Exchange(exchange_name(&exchange).to_owned());
+    listing_response(
+        &listing,
+        bindings_to(&node, &vhost, None, &destination).await?,
+    )
+    .await
 }
 
-pub(crate) async fn of_queue(
-    State(node): Shared,
-    Names((vhost, queue)): Names<(String, String)>,
-    parameters: Parameters,
+pub(crate) async fn list_to_queue(
+    State(node): NodeState,
+    PathParams((vhost, queue)): PathParams<(String, String)>,
+    parameters: QueryParams,
 ) -> Result<Response, Error> {
     let listing = Listing::new(&parameters)?;
-    let end = Destination::Queue(queue);
-    answer(&listing, to(&node, &vhost, None, &end).await?).await
+    let destination = Destination::Queue(queue);
+    listing_response(
+        &listing,
+        bindings_to(&node, &vhost, None, &destination).await?,
+    )
+    .await
 }
 
-pub(crate) async fn between(
-    State(node): Shared,
-    Names(ends): Names<Ends>,
-    parameters: Parameters,
+pub(crate) async fn list_between(
+    State(node): NodeState,
+    PathParams(path_params): PathParams<BindingPath>,
+    parameters: QueryParams,
 ) -> Result<Response, Error> {
     let listing = Listing::new(&parameters)?;
-    let (vhost, source, end) = understood(ends)?;
-    let bindings = to(&node, &vhost, Some(&source), &end).await?;
-    answer(&listing, bindings).await
+    let (vhost, source, destination) = parse_binding_path(path_params)?;
+    let bindings = bindings_to(&node, &vhost, Some(&source), &destination).await?;
+    listing_response(&listing, bindings).await
 }
 
 /// The bindings that lead to a queue or exchange, from everywhere or from one exchange.
-async fn to(
+async fn bindings_to(
     node: &Node,
     vhost: &str,
     source: Option<&str>,
-    end: &Destination,
+    destination: &Destination,
 ) -> Result<Vec<BindingCopy>, Error> {
-    check_ends(&node.metadata().table().read(), vhost, source, end)?;
-    let mut all = match end {
+    check_endpoints_exist(&node.metadata().table().read(), vhost, source, destination)?;
+    let mut all = match destination {
         Destination::Queue(name) if source.is_none_or(str::is_empty) => {
-            vec![implicit(&vhost.into(), name)]
+            vec![implicit_binding(&vhost.into(), name)]
         }
         Destination::Queue(_) | Destination::Exchange(_) => Vec::new(),
     };
-    let explicit = copied(node, vhost, Wanted::To(end)).await.into_iter();
+    let explicit = collect_bindings(node, vhost, BindingFilter::To(destination))
+        .await
+        .into_iter();
     all.extend(explicit.filter(|binding| source.is_none_or(|source| *binding.source == *source)));
     Ok(all)
 }
 
-fn check_ends(
+fn check_endpoints_exist(
     table: &Table,
     vhost: &str,
     source: Option<&str>,
-    end: &Destination,
+    destination: &Destination,
 ) -> Result<(), Error> {
     if let Some(source) = source {
         table
             .exchange(vhost, source)
-            .ok_or_else(|| exchanges::none(vhost, source))?;
+            .ok_or_else(|| exchanges::exchange_not_found(vhost, source))?;
     }
-    match end {
+    match destination {
         Destination::Queue(name) => table
             .queue(vhost, name)
             .map(drop)
-            .ok_or_else(|| queues::none(vhost, name)),
+            .ok_or_else(|| queues::queue_not_found(vhost, name)),
         Destination::Exchange(name) => table
             .exchange(vhost, name)
             .map(drop)
-            .ok_or_else(|| exchanges::none(vhost, name)),
+            .ok_or_else(|| exchanges::exchange_not_found(vhost, name)),
     }
 }
 
-fn understood((vhost, source, kind, name): Ends) -> Result<(String, String, Destination), Error> {
-    let end = match kind.as_str() {
+fn parse_binding_path(
+    (vhost, source, kind, name): BindingPath,
+) -> Result<(String, String, Destination), Error> {
+    let destination = match kind.as_str() {
         "q" => Destination::Queue(name),
         "e" => Destination::Exchange(exchange_name(&name).to_owned()),
         _ => {
@@ -263,18 +285,18 @@ fn understood((vhost, source, kind, name): Ends) -> Result<(String, String, Dest
             )));
         }
     };
-    Ok((vhost, exchange_name(&source).to_owned(), end))
+    Ok((vhost, exchange_name(&source).to_owned(), destination))
 }
 
 /// Binds. The answer says in `Location` where the binding is found.
 pub(crate) async fn post(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(ends): Names<Ends>,
-    body: Body,
+    PathParams(path_params): PathParams<BindingPath>,
+    body: JsonBody,
 ) -> Result<(StatusCode, [(HeaderName, String); 1]), Error> {
-    let (vhost, source, destination) = understood(ends)?;
-    let key = body.optional_text("routing_key")?.unwrap_or_default();
+    let (vhost, source, destination) = parse_binding_path(path_params)?;
+    let key = body.optional_str("routing_key")?.unwrap_or_default();
     check_name("routing key", key)?;
     let binding = Binding {
         vhost,
@@ -284,16 +306,19 @@ pub(crate) async fn post(
         arguments: body.arguments()?,
         session: node.own_session(),
     };
-    check_ends(
+    check_endpoints_exist(
         &node.metadata().table().read(),
         &binding.vhost,
         Some(&binding.source),
         &binding.destination,
     )?;
-    change_for(&node, &access, Command::Bind(binding.clone())).await?;
+    propose_if_permitted(&node, &access, Command::Bind(binding.clone())).await?;
     // Somebody may have taken it away again; without a name it would still be found among those between the two ends.
-    let made = node.metadata().table().read().binding(&binding);
-    let properties_key = made.as_ref().map(name_of).unwrap_or_default();
+    let created = node.metadata().table().read().binding(&binding);
+    let properties_key = created
+        .as_ref()
+        .map(rabbitmq_properties_key)
+        .unwrap_or_default();
     let (Destination::Queue(name) | Destination::Exchange(name)) = &binding.destination;
     let location = format!(
         "{}/{}",
@@ -304,67 +329,82 @@ pub(crate) async fn post(
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Names((vhost, source, kind, name, given)): Names<(String, String, String, String, String)>,
+    State(node): NodeState,
+    PathParams((vhost, source, kind, name, requested_key)): PathParams<(
+        String,
+        String,
+        String,
+        String,
+        String,
+    )>,
 ) -> Result<Response, Error> {
-    let (vhost, source, end) = understood((vhost, source, kind, name))?;
-    let all = to(&node, &vhost, Some(&source), &end).await?;
-    find(all, &given).map(one)
+    let (vhost, source, destination) = parse_binding_path((vhost, source, kind, name))?;
+    let all = bindings_to(&node, &vhost, Some(&source), &destination).await?;
+    find_by_properties_key(all, &requested_key).map(binding_response)
 }
 
 pub(crate) async fn delete(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names((vhost, source, kind, name, given)): Names<(String, String, String, String, String)>,
+    PathParams((vhost, source, kind, name, requested_key)): PathParams<(
+        String,
+        String,
+        String,
+        String,
+        String,
+    )>,
 ) -> Result<StatusCode, Error> {
-    let (vhost, source, destination) = understood((vhost, source, kind, name))?;
-    let all = to(&node, &vhost, Some(&source), &destination).await?;
+    let (vhost, source, destination) = parse_binding_path((vhost, source, kind, name))?;
+    let all = bindings_to(&node, &vhost, Some(&source), &destination).await?;
     if source.is_empty() {
         return Err(Error::not_authorised(
             "operation not permitted on the default exchange",
         ));
     }
-    let known = find(all, &given)?;
+    let existing = find_by_properties_key(all, &requested_key)?;
     let binding = Binding {
         vhost,
         source,
         destination,
-        key: known.key.into(),
-        arguments: known.arguments.into(),
+        key: existing.key.into(),
+        arguments: existing.arguments.into(),
         session: node.own_session(),
     };
-    change_for(&node, &access, Command::Unbind(binding)).await?;
+    propose_if_permitted(&node, &access, Command::Unbind(binding)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// The binding whose properties key is given, exactly or, if there is no such one and only one that it can mean, unescaped.
-fn find(bindings: Vec<BindingCopy>, given: &str) -> Result<BindingCopy, Error> {
+fn find_by_properties_key(
+    bindings: Vec<BindingCopy>,
+    requested_key: &str,
+) -> Result<BindingCopy, Error> {
     let unescaped = |key: &str| {
         percent_decode_str(key)
             .decode_utf8_lossy()
             .replace('+', " ")
     };
-    let loosely = given.replace('+', " ");
-    let mut alike = Vec::new();
+    let normalized = requested_key.replace('+', " ");
+    let mut candidates = Vec::new();
     for binding in bindings {
         // Tools may have kept the key that an earlier release gave them.
         let names = [
-            name_of(&binding),
+            rabbitmq_properties_key(&binding),
             properties_key(&binding.key, &binding.arguments),
         ];
-        if names.iter().any(|name| name == given) {
+        if names.iter().any(|name| name == requested_key) {
             return Ok(binding);
         }
-        if names.iter().any(|name| unescaped(name) == loosely) {
-            alike.push(binding);
+        if names.iter().any(|name| unescaped(name) == normalized) {
+            candidates.push(binding);
         }
     }
-    match alike.pop() {
-        Some(binding) if alike.is_empty() => Ok(binding),
-        Some(_) | None => Err(none(given)),
+    match candidates.pop() {
+        Some(binding) if candidates.is_empty() => Ok(binding),
+        Some(_) | None => Err(binding_not_found(requested_key)),
     }
 }
 
-fn none(properties_key: &str) -> Error {
+fn binding_not_found(properties_key: &str) -> Error {
     Error::not_found(format!("no binding '{properties_key}' between these two"))
 }

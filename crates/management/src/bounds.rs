@@ -20,13 +20,13 @@ const BODY_BYTES_MAX: usize = 32 << 20;
 
 /// The remaining capacity under each bound.
 #[derive(Clone)]
-pub(crate) struct Bounds {
+pub(crate) struct ResourceLimits {
     sessions: Arc<Semaphore>,
     kibibytes: Arc<Semaphore>,
     imports: Arc<Semaphore>,
 }
 
-impl Bounds {
+impl ResourceLimits {
     pub(crate) fn new() -> Self {
         Self {
             sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
@@ -36,7 +36,7 @@ impl Bounds {
     }
 
     /// Memory for so many bytes, kept until the permit is dropped.
-    pub(crate) fn memory(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
+    pub(crate) fn reserve_memory(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
         // Every message costs something besides its body.
         let kibibytes = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX);
         self.kibibytes
@@ -48,7 +48,7 @@ impl Bounds {
     }
 
     /// The right to import definitions.
-    pub(crate) fn import(&self) -> Result<OwnedSemaphorePermit, Error> {
+    pub(crate) fn acquire_import_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
         self.imports.clone().try_acquire_owned().map_err(|_| {
             Error::unavailable("definitions are being imported on this node; try again afterwards")
         })
@@ -56,11 +56,11 @@ impl Bounds {
 }
 
 /// The largest body of a publish: the largest message in base64, and what goes around it.
-pub(crate) fn publish_body_max(message_max: u64, around: usize) -> usize {
+pub(crate) fn publish_body_max(message_max: u64, overhead: usize) -> usize {
     let message = usize::try_from(message_max / 3 + 1).unwrap_or(usize::MAX);
     message
         .saturating_mul(4)
-        .saturating_add(around)
+        .saturating_add(overhead)
         .min(BODY_BYTES_MAX)
 }
 
@@ -70,8 +70,8 @@ pub(crate) const fn import_body_max() -> usize {
 }
 
 /// Stands before requests that open a session.
-pub(crate) async fn session(
-    State((bounds, body_max)): State<(Bounds, usize)>,
+pub(crate) async fn limit_sessions(
+    State((bounds, body_max)): State<(ResourceLimits, usize)>,
     request: Request,
     next: Next,
 ) -> Result<Response, Error> {
@@ -80,21 +80,21 @@ pub(crate) async fn session(
             "the HTTP API has {SESSIONS_MAX} sessions already; try again, or use AMQP"
         ))
     })?;
-    body(State((bounds, body_max)), request, next).await
+    limit_body_memory(State((bounds, body_max)), request, next).await
 }
 
 /// Stands before requests with large bodies.
-pub(crate) async fn body(
-    State((bounds, body_max)): State<(Bounds, usize)>,
+pub(crate) async fn limit_body_memory(
+    State((bounds, body_max)): State<(ResourceLimits, usize)>,
     request: Request,
     next: Next,
 ) -> Result<Response, Error> {
-    let _memory = bounds.memory(announced(&request, body_max))?;
+    let _memory = bounds.reserve_memory(declared_body_len(&request, body_max))?;
     Ok(next.run(request).await)
 }
 
 /// The length of a request's body as it says, or the largest one if it does not.
-fn announced(request: &Request, body_max: usize) -> usize {
+fn declared_body_len(request: &Request, body_max: usize) -> usize {
     let length = request.body().size_hint().upper();
     length
         .and_then(|length| usize::try_from(length).ok())
@@ -107,18 +107,18 @@ mod tests {
     use axum::body::{Body, Bytes};
 
     #[test]
-    fn memory_is_given_back() {
-        let bounds = Bounds::new();
-        let most = (KIBIBYTES_MAX as usize - 1) * 1024;
-        let all = bounds.memory(most).unwrap();
-        assert!(bounds.memory(0).is_err());
+    fn dropped_permit_releases_memory() {
+        let bounds = ResourceLimits::new();
+        let max_bytes = (KIBIBYTES_MAX as usize - 1) * 1024;
+        let all = bounds.reserve_memory(max_bytes).unwrap();
+        assert!(bounds.reserve_memory(0).is_err());
         drop(all);
-        assert!(bounds.memory(most).is_ok());
-        assert!(bounds.memory(most + 1024).is_err());
+        assert!(bounds.reserve_memory(max_bytes).is_ok());
+        assert!(bounds.reserve_memory(max_bytes + 1024).is_err());
     }
 
     #[test]
-    fn a_publish_fits_the_largest_message_in_base64() {
+    fn publish_body_limit_fits_largest_message_in_base64() {
         for message in [1_u64, 2, 3, 16 << 20] {
             let encoded = usize::try_from(message).unwrap().div_ceil(3) * 4;
             assert!(
@@ -130,12 +130,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_announced_counts_as_the_most() {
-        let of = |body| announced(&Request::new(body), 100);
-        assert_eq!(of(Body::empty()), 0);
-        assert_eq!(of(Body::from("1234567")), 7);
-        assert_eq!(of(Body::from(vec![0; 700])), 100);
+    fn unknown_body_length_counts_as_maximum() {
+        let len_of = |body| declared_body_len(&Request::new(body), 100);
+        assert_eq!(len_of(Body::empty()), 0);
+        assert_eq!(len_of(Body::from("1234567")), 7);
+        assert_eq!(len_of(Body::from(vec![0; 700])), 100);
         let chunked = futures::stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(b"x"))]);
-        assert_eq!(of(Body::from_stream(chunked)), 100);
+        assert_eq!(len_of(Body::from_stream(chunked)), 100);
     }
 }

@@ -5,12 +5,12 @@
 //! fails.
 
 use crate::access::Access;
-use crate::amqp::Client;
+use crate::amqp::LocalClient;
 use crate::error::Error;
-use crate::extract::Names;
-use crate::nodes::named;
+use crate::extract::PathParams;
+use crate::nodes::find_node;
 use crate::overview::listeners;
-use crate::{PEERS_DEADLINE, Shared, status};
+use crate::{NodeState, PEER_TIMEOUT, status};
 use axum::Extension;
 use axum::Json;
 use axum::extract::State;
@@ -31,17 +31,17 @@ pub(crate) fn ok() -> Response {
 }
 
 /// `more` are fields beside status and reason.
-pub(crate) fn failed(reason: &str, more: Value) -> Response {
+pub(crate) fn failed(reason: &str, details: Value) -> Response {
     let mut body = Map::new();
     body.insert("status".into(), json!("failed"));
     body.insert("reason".into(), json!(reason));
-    if let Value::Object(more) = more {
-        body.extend(more);
+    if let Value::Object(details) = details {
+        body.extend(details);
     }
     (StatusCode::SERVICE_UNAVAILABLE, Json(Value::Object(body))).into_response()
 }
 
-fn check(passed: bool, reason: &str) -> Response {
+fn check_response(passed: bool, reason: &str) -> Response {
     if passed {
         ok()
     } else {
@@ -50,15 +50,19 @@ fn check(passed: bool, reason: &str) -> Response {
 }
 
 /// Whether publishers are blocked anywhere in the cluster.
-pub(crate) async fn alarms(State(node): Shared) -> Response {
-    let observed = node.operators().processes(PEERS_DEADLINE).await;
+pub(crate) async fn alarms(State(node): NodeState) -> Response {
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
     let mut alarms: Vec<Value> = Vec::new();
-    for (id, process) in &observed.answers {
+    for (id, process) in &reports.responses {
         let Some(member) = table.node(*id) else {
             continue;
         };
-        alarms.extend(described(&member.name, process.alarm, process.low_on_disk));
+        alarms.extend(alarms_json(
+            &member.name,
+            process.alarm,
+            process.low_on_disk,
+        ));
     }
     if alarms.is_empty() {
         return ok();
@@ -68,9 +72,9 @@ pub(crate) async fn alarms(State(node): Shared) -> Response {
 }
 
 /// Whether publishers are blocked on this node.
-pub(crate) async fn local_alarms(State(node): Shared) -> Response {
+pub(crate) async fn local_alarms(State(node): NodeState) -> Response {
     let low = node.alarms().low();
-    let alarms = described(node.name(), low.memory, low.disk);
+    let alarms = alarms_json(node.name(), low.memory, low.disk);
     if alarms.is_empty() {
         return ok();
     }
@@ -78,7 +82,7 @@ pub(crate) async fn local_alarms(State(node): Shared) -> Response {
     failed(reason, json!({"alarms": alarms}))
 }
 
-fn described(node: &str, memory: bool, disk: bool) -> Vec<Value> {
+fn alarms_json(node: &str, memory: bool, disk: bool) -> Vec<Value> {
     [(memory, "memory"), (disk, "disk")]
         .into_iter()
         .filter(|(low, _)| *low)
@@ -88,8 +92,8 @@ fn described(node: &str, memory: bool, disk: bool) -> Vec<Value> {
 
 /// Whether any certificate of this node expires within a time.
 pub(crate) async fn certificate_expiration(
-    State(node): Shared,
-    Names((within, unit)): Names<(String, String)>,
+    State(node): NodeState,
+    PathParams((within, unit)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     let days = match unit.as_str() {
         "day" | "days" => 1,
@@ -117,7 +121,7 @@ pub(crate) async fn certificate_expiration(
                 .not_after
                 .duration_since(SystemTime::UNIX_EPOCH)
                 .map_or(0, |since| since.as_secs());
-            json!({"name": certificate.what, "subject": certificate.subject, "not_after": not_after})
+            json!({"name": certificate.description, "subject": certificate.subject, "not_after": not_after})
         })
         .collect();
     Ok(if expired.is_empty() {
@@ -133,24 +137,24 @@ fn own_listeners(node: &Node) -> Vec<(String, u16)> {
     let Some(member) = table.node(node.id()) else {
         return Vec::new();
     };
-    let more = node
+    let extra_listeners = node
         .config()
         .listeners
         .iter()
         .filter_map(|(protocol, address)| {
             Some((protocol.clone(), address.rsplit_once(':')?.1.parse().ok()?))
         });
-    let known = listeners(member).filter_map(|listener| {
+    let registered = listeners(member).filter_map(|listener| {
         let port = u16::try_from(listener["port"].as_u64()?).ok()?;
         Some((listener["protocol"].as_str()?.to_owned(), port))
     });
-    known.chain(more).collect()
+    registered.chain(extra_listeners).collect()
 }
 
 /// Whether this node listens at a port.
 pub(crate) async fn port_listener(
-    State(node): Shared,
-    Names(port): Names<String>,
+    State(node): NodeState,
+    PathParams(port): PathParams<String>,
 ) -> Result<Response, Error> {
     let wanted: u16 = port
         .parse()
@@ -159,28 +163,28 @@ pub(crate) async fn port_listener(
     Ok(if ports.contains(&wanted) {
         Json(json!({"status": "ok", "port": wanted})).into_response()
     } else {
-        let more = json!({"missing": wanted, "ports": ports});
-        failed("No active listener", more)
+        let details = json!({"missing": wanted, "ports": ports});
+        failed("No active listener", details)
     })
 }
 
 /// Whether this node listens for all of some protocols, which are divided by commas.
 pub(crate) async fn protocol_listener(
-    State(node): Shared,
-    Names(asked): Names<String>,
+    State(node): NodeState,
+    PathParams(requested): PathParams<String>,
 ) -> Response {
     let protocols: Vec<String> = own_listeners(&node).into_iter().map(|(p, _)| p).collect();
-    let is_missing = |name: &&str| !protocols.contains(&protocol_named(name));
-    let missing: Vec<&str> = asked.split(',').filter(is_missing).collect();
+    let is_missing = |name: &&str| !protocols.contains(&canonical_protocol(name));
+    let missing: Vec<&str> = requested.split(',').filter(is_missing).collect();
     if missing.is_empty() {
-        let passed = json!({"status": "ok", "protocol": asked, "protocols": protocols});
+        let passed = json!({"status": "ok", "protocol": requested, "protocols": protocols});
         return Json(passed).into_response();
     }
     // Callers from before there were lists ask for one name and read one.
-    let missing = if asked.contains(',') {
+    let missing = if requested.contains(',') {
         json!(missing)
     } else {
-        json!(asked)
+        json!(requested)
     };
     failed(
         "No active listener",
@@ -189,7 +193,7 @@ pub(crate) async fn protocol_listener(
 }
 
 /// A listener's protocol, by any of the names that RabbitMQ has for it.
-fn protocol_named(name: &str) -> String {
+fn canonical_protocol(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "amqp091" | "amqp0.9.1" | "amqp-0-9-1" | "amqp0-9-1" | "amqp0_9_1" => "amqp",
         "amqps" | "amqp091/ssl" => "amqp/ssl",
@@ -203,14 +207,14 @@ fn protocol_named(name: &str) -> String {
 
 /// Whether clients can use the virtual hosts on this node: all of them, or none.
 pub(crate) async fn virtual_hosts(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
 ) -> Response {
     if node.metadata().may_route() {
         return ok();
     }
     let table = node.metadata().table().read();
-    let down = access.known_vhosts(&table);
+    let down = access.visible_vhosts(&table);
     failed(
         "Some virtual hosts are down",
         json!({"virtual-hosts": down}),
@@ -218,10 +222,10 @@ pub(crate) async fn virtual_hosts(
 }
 
 /// Whether as many nodes are up as the cluster is founded with, by this node's configuration.
-pub(crate) async fn target_size(State(node): Shared) -> Response {
-    let observed = node.operators().processes(PEERS_DEADLINE).await;
+pub(crate) async fn target_size(State(node): NodeState) -> Response {
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
-    let is_up = |n: &&NodeRecord| n.up && observed.has_answered(n.id);
+    let is_up = |n: &&NodeRecord| n.up && reports.has_responded(n.id);
     let (online, target) = (
         table.nodes().filter(is_up).count(),
         node.config().peers.len(),
@@ -234,27 +238,27 @@ pub(crate) async fn target_size(State(node): Shared) -> Response {
 }
 
 /// RabbitMQ's old check of this node, in one: that it serves, and that there is no alarm.
-pub(crate) async fn node_health(State(node): Shared) -> Response {
-    is_well(Some(&node.operators().process()))
+pub(crate) async fn node_health(State(node): NodeState) -> Response {
+    node_health_response(Some(&node.admin().process()))
 }
 
 /// The same of any node.
 pub(crate) async fn health_of_node(
-    State(node): Shared,
-    Names(name): Names<String>,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<Response, Error> {
-    let observed = node.operators().processes(PEERS_DEADLINE).await;
-    let id = named(&node.metadata().table().read(), &name)?.id;
-    Ok(is_well(observed.of(id)))
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let id = find_node(&node.metadata().table().read(), &name)?.id;
+    Ok(node_health_response(reports.get(id)))
 }
 
-fn is_well(process: Option<&NodeInfo>) -> Response {
+fn node_health_response(process: Option<&NodeInfo>) -> Response {
     match process {
         None => failed("the node does not answer", Value::Null),
         Some(process) if process.alarm || process.low_on_disk => {
             failed("resource alarm(s) in effect", Value::Null)
         }
-        Some(process) => check(process.serves, "the node does not serve clients"),
+        Some(process) => check_response(process.serves, "the node does not serve clients"),
     }
 }
 
@@ -269,34 +273,34 @@ pub(crate) async fn below_connection_limit() -> Response {
 }
 
 /// Whether this node serves clients.
-pub(crate) async fn ready(State(node): Shared) -> Response {
+pub(crate) async fn ready(State(node): NodeState) -> Response {
     let ready = node.metadata().may_route() && !node.is_stopping();
-    check(ready, &status::why_not(&node))
+    check_response(ready, &status::not_ready_reason(&node))
 }
 
 /// Whether this node is a part of a cluster.
-pub(crate) async fn store_initialized(State(node): Shared) -> Response {
+pub(crate) async fn store_initialized(State(node): NodeState) -> Response {
     let initialized = node.metadata().status().cluster.is_some();
-    check(initialized, "Metadata store has not yet been initialized")
+    check_response(initialized, "Metadata store has not yet been initialized")
 }
 
 /// Whether it also has what a cluster has at least: a virtual host and a user.
-pub(crate) async fn store_with_data(State(node): Shared) -> Response {
+pub(crate) async fn store_with_data(State(node): NodeState) -> Response {
     let table = node.metadata().table().read();
     let data = table.vhosts().next().is_some() && table.users().next().is_some();
     let reason = "Metadata store has not yet been initialized: it has no virtual host or no user";
-    check(data, reason)
+    check_response(data, reason)
 }
 
 /// Declares a queue, publishes to it and gets the message back, in a session of the user's. For a
 /// user who may not do all that, it is enough that the session opens, as in RabbitMQ 4.
 pub(crate) async fn aliveness(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Extension(login): Extension<crate::access::Login>,
-    Names(vhost): Names<String>,
+    Extension(login): Extension<crate::access::HttpLogin>,
+    PathParams(vhost): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
-    let mut client = Client::open(&node, &login, &vhost).await?;
+    let mut client = LocalClient::open(&node, &login, &vhost).await?;
     if !node
         .access()
         .may_send_through(&access.name, &vhost, ALIVENESS_QUEUE)
@@ -305,13 +309,13 @@ pub(crate) async fn aliveness(
         return Ok(Json(json!({"status": "ok"})));
     }
     client.declare(ALIVENESS_QUEUE).await?;
-    let draft = warren_node::Draft {
+    let message = warren_node::OutgoingMessage {
         exchange: b"",
         routing_key: ALIVENESS_QUEUE.as_bytes(),
         properties: &[0, 0],
         body: b"test_message",
     };
-    let routed = crate::messages::publish_as(&node, &login, &vhost, &draft).await?;
+    let routed = crate::messages::publish_as(&node, &login, &vhost, &message).await?;
     let got = client.get(ALIVENESS_QUEUE).await?;
     if !routed || got.is_none() {
         return Err(Error::unavailable(format!(
@@ -319,7 +323,7 @@ pub(crate) async fn aliveness(
         )));
     }
     client
-        .settle_all(ALIVENESS_QUEUE, crate::amqp::Settle::Ack)
+        .settle_all(ALIVENESS_QUEUE, crate::amqp::SettleMode::Ack)
         .await?;
     client.close().await;
     Ok(Json(json!({"status": "ok"})))
@@ -331,12 +335,12 @@ pub(crate) async fn auth() -> Json<Value> {
 }
 
 /// The release of RabbitMQ that this API is that of, as a JSON text: tools ask for it. Needs no login, as there.
-pub(crate) async fn version(State(node): Shared) -> Json<Value> {
+pub(crate) async fn version(State(node): NodeState) -> Json<Value> {
     Json(json!(node.compatible_version()))
 }
 
 /// Extensions of RabbitMQ's web page, of which there are none, and feature flags and deprecated features, of which there are none either.
-pub(crate) async fn none() -> Json<Value> {
+pub(crate) async fn empty_list() -> Json<Value> {
     Json(json!([]))
 }
 
@@ -351,7 +355,7 @@ const ALWAYS_ON: [&str; 6] = [
 ];
 
 /// Refuses any other feature flag, as RabbitMQ does with one that it does not know.
-pub(crate) async fn enable_flag(Names(name): Names<String>) -> Result<StatusCode, Error> {
+pub(crate) async fn enable_flag(PathParams(name): PathParams<String>) -> Result<StatusCode, Error> {
     if ALWAYS_ON.contains(&name.as_str()) {
         return Ok(StatusCode::NO_CONTENT);
     }
@@ -362,11 +366,11 @@ pub(crate) async fn enable_flag(Names(name): Names<String>) -> Result<StatusCode
 
 /// RabbitMQ forgets the statistics of a node or of all here. Ours are asked for when somebody looks, so that none are kept that could be forgotten.
 pub(crate) async fn reset(
-    State(node): Shared,
-    Names(names): Names<BTreeMap<String, String>>,
+    State(node): NodeState,
+    PathParams(names): PathParams<BTreeMap<String, String>>,
 ) -> Result<StatusCode, Error> {
     if let Some(name) = names.get("node") {
-        named(&node.metadata().table().read(), name)?;
+        find_node(&node.metadata().table().read(), name)?;
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -2,7 +2,7 @@
 //! columns themselves, so that they need not find out what nobody asks for.
 
 use crate::error::Error;
-use crate::extract::Parameters;
+use crate::extract::QueryParams;
 use crate::listing::Listing;
 use crate::openapi::operations;
 use axum::body::to_bytes;
@@ -12,17 +12,17 @@ use axum::middleware::Next;
 use axum::response::Response;
 
 /// Leaves the fields of an answer that are asked for.
-pub(crate) async fn narrow(
+pub(crate) async fn filter_columns(
     path: MatchedPath,
-    parameters: Parameters,
+    parameters: QueryParams,
     request: Request,
     next: Next,
 ) -> Result<Response, Error> {
-    let is_asked = request.method() == Method::GET
+    let is_requested = request.method() == Method::GET
         && parameters.get("columns").is_some()
-        && operations::shows_one(path.as_str());
+        && operations::returns_single_object(path.as_str());
     let response = next.run(request).await;
-    if !is_asked || response.status() != StatusCode::OK {
+    if !is_requested || response.status() != StatusCode::OK {
         return Ok(response);
     }
     let listing = Listing::new(&parameters)?;
@@ -34,6 +34,6 @@ pub(crate) async fn narrow(
     head.headers.remove(header::CONTENT_LENGTH);
     Ok(Response::from_parts(
         head,
-        listing.narrowed(object).to_string().into(),
+        listing.select_columns(object).to_string().into(),
     ))
 }

@@ -1,15 +1,15 @@
 //! Client connections, channels and consumers of the whole cluster, whichever node is asked.
 //!
 //! Flow: every node that is up is asked at once; those that do not answer within the deadline are
-//! left out and named in the header [`SILENT`]. A user who may not see everything sees its own
+//! left out and named in the header [`UNRESPONSIVE_NODES_HEADER`]. A user who may not see everything sees its own
 //! connections, as in RabbitMQ, and may close those.
 
-use crate::access::{Access, who};
+use crate::access::{Access, current_actor};
 use crate::error::Error;
-use crate::extract::{Names, Parameters};
+use crate::extract::{PathParams, QueryParams};
 use crate::listing::Listing;
-use crate::stats::{described, put};
-use crate::{PEERS_DEADLINE, Shared, arguments};
+use crate::stats::{message_stats_json, put_counter};
+use crate::{NodeState, PEER_TIMEOUT, arguments};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::IntoResponse;
@@ -18,119 +18,126 @@ use serde_json::{Map, Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use warren_model::{NodeId, QueueId};
-use warren_node::{ChannelInfo, ConnectionInfo, ConsumerInfo, Detail, Live, Node};
+use warren_node::{
+    ChannelInfo, ConnectionDetail, ConnectionInfo, ConnectionStatus, ConsumerInfo, Node,
+};
 
 /// Names nodes that should have answered and did not.
-pub(crate) const SILENT: HeaderName = HeaderName::from_static("warren-silent-nodes");
+pub(crate) const UNRESPONSIVE_NODES_HEADER: HeaderName =
+    HeaderName::from_static("warren-silent-nodes");
 /// Gives the reason for closing a connection.
-const REASON: &str = "x-reason";
+const REASON_HEADER: &str = "x-reason";
 
 /// A connection and where it is.
-struct Seen {
+struct NodeConnection {
     node: NodeId,
     node_name: String,
     info: ConnectionInfo,
 }
 
 /// A list's answer: headers beside the rows.
-type Rows = Result<(HeaderMap, Json<Value>), Error>;
+type ListResponse = Result<(HeaderMap, Json<Value>), Error>;
 
 /// Connections that the user may see and that `only` chooses, by name, and a header with the nodes that are silent.
-async fn seen(
+async fn visible_connections(
     node: &Arc<Node>,
     access: &Access,
-    detail: Detail,
-    only: impl Fn(&ConnectionInfo) -> bool,
-) -> (Vec<Seen>, HeaderMap) {
-    let observed = node.operators().connections(detail, PEERS_DEADLINE).await;
+    detail: ConnectionDetail,
+    filter: impl Fn(&ConnectionInfo) -> bool,
+) -> (Vec<NodeConnection>, HeaderMap) {
+    let reports = node.admin().connections(detail, PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
     let name_of = |id: NodeId| table.node(id).map_or(String::new(), |n| n.name.clone());
     let mut all = Vec::new();
-    for (id, infos) in observed.answers {
+    for (id, infos) in reports.responses {
         let node_name = name_of(id);
-        let chosen = infos
+        let visible = infos
             .into_iter()
-            .filter(|info| (access.is_monitor() || info.user == access.name) && only(info));
-        all.extend(chosen.map(|info| Seen {
+            .filter(|info| (access.is_monitor() || info.user == access.name) && filter(info));
+        all.extend(visible.map(|info| NodeConnection {
             node: id,
             node_name: node_name.clone(),
             info,
         }));
     }
     all.sort_by(|a, b| a.info.name.cmp(&b.info.name));
-    (all, silent(observed.silent.iter().map(|id| name_of(*id))))
+    (
+        all,
+        unresponsive_nodes_header(reports.unresponsive.iter().map(|id| name_of(*id))),
+    )
 }
 
 /// The header that names silent nodes, if there are any.
-pub(crate) fn silent(names: impl Iterator<Item = String>) -> HeaderMap {
+pub(crate) fn unresponsive_nodes_header(names: impl Iterator<Item = String>) -> HeaderMap {
     let names: Vec<String> = names.collect();
     let mut headers = HeaderMap::new();
     if !names.is_empty()
         && let Ok(value) = HeaderValue::from_str(&names.join(","))
     {
-        headers.insert(SILENT, value);
+        headers.insert(UNRESPONSIVE_NODES_HEADER, value);
     }
     headers
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
-) -> Rows {
-    listed(&node, &access, &parameters, |_| true).await
+    parameters: QueryParams,
+) -> ListResponse {
+    list_connections(&node, &access, &parameters, |_| true).await
 }
 
-pub(crate) async fn of_vhost(
-    State(node): Shared,
+pub(crate) async fn list_by_vhost(
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
-) -> Rows {
-    listed(&node, &access, &parameters, |info| info.vhost == vhost).await
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> ListResponse {
+    list_connections(&node, &access, &parameters, |info| info.vhost == vhost).await
 }
 
-pub(crate) async fn of_user(
-    State(node): Shared,
+pub(crate) async fn list_by_user(
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(user): Names<String>,
-    parameters: Parameters,
-) -> Rows {
-    listed(&node, &access, &parameters, |info| info.user == user).await
+    PathParams(user): PathParams<String>,
+    parameters: QueryParams,
+) -> ListResponse {
+    list_connections(&node, &access, &parameters, |info| info.user == user).await
 }
 
-async fn listed(
+async fn list_connections(
     node: &Arc<Node>,
     access: &Access,
-    parameters: &Parameters,
-    only: impl Fn(&ConnectionInfo) -> bool,
-) -> Rows {
+    parameters: &QueryParams,
+    filter: impl Fn(&ConnectionInfo) -> bool,
+) -> ListResponse {
     let listing = Listing::new(parameters)?;
-    let (all, headers) = seen(node, access, Detail::Connections, only).await;
-    let rows = listing.of_rows(all.iter().map(connection).collect())?;
+    let (all, headers) =
+        visible_connections(node, access, ConnectionDetail::Connections, filter).await;
+    let rows = listing.apply(all.iter().map(connection_json).collect())?;
     Ok((headers, Json(rows)))
 }
 
 /// The connection of this name that the user may see.
-async fn named(
+async fn find_connection(
     node: &Arc<Node>,
     access: &Access,
-    detail: Detail,
+    detail: ConnectionDetail,
     name: &str,
-) -> Result<Seen, Error> {
-    let name = &in_path(name);
+) -> Result<NodeConnection, Error> {
+    let name = &decode_path_name(name);
     // Its user decides who may see it, so that one who may not learns that, and not that there is
     // none.
-    let observed = node.operators().connections(detail, PEERS_DEADLINE).await;
-    let found = observed.answers.into_iter().find_map(|(id, infos)| {
+    let reports = node.admin().connections(detail, PEER_TIMEOUT).await;
+    let found = reports.responses.into_iter().find_map(|(id, infos)| {
         let info = infos.into_iter().find(|info| info.name == *name)?;
         Some((id, info))
     });
     let (id, info) = found.ok_or_else(|| Error::not_found(format!("no connection '{name}'")))?;
-    access.own_or_monitor(&info.user)?;
+    access.require_self_or_monitor(&info.user)?;
     let table = node.metadata().table().read();
     let node_name = table.node(id).map_or(String::new(), |n| n.name.clone());
-    Ok(Seen {
+    Ok(NodeConnection {
         node: id,
         node_name,
         info,
@@ -138,39 +145,45 @@ async fn named(
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
-    let seen = named(&node, &access, Detail::Connections, &name).await?;
-    Ok(Json(connection(&seen)))
+    let conn = find_connection(&node, &access, ConnectionDetail::Connections, &name).await?;
+    Ok(Json(connection_json(&conn)))
 }
 
 /// Closes a connection: its client is told the reason (320).
 pub(crate) async fn close(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
     headers: HeaderMap,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, Error> {
-    let seen = named(&node, &access, Detail::Connections, &name).await?;
-    access.own_or_administrator(&seen.info.user)?;
-    close_one(&node, &seen, &reason(&headers)).await?;
+    let conn = find_connection(&node, &access, ConnectionDetail::Connections, &name).await?;
+    access.require_self_or_administrator(&conn.info.user)?;
+    close_one(&node, &conn, &close_reason(&headers)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Closes all connections of a user.
-pub(crate) async fn close_of_user(
-    State(node): Shared,
+pub(crate) async fn close_by_user(
+    State(node): NodeState,
     Extension(access): Extension<Access>,
     headers: HeaderMap,
-    Names(user): Names<String>,
+    PathParams(user): PathParams<String>,
 ) -> Result<impl IntoResponse, Error> {
-    let of_user = |info: &ConnectionInfo| info.user == user;
-    let (all, headers_out) = seen(&node, &access, Detail::Connections, of_user).await;
-    let reason = reason(&headers);
-    for seen in &all {
-        match close_one(&node, seen, &reason).await {
+    let belongs_to_user = |info: &ConnectionInfo| info.user == user;
+    let (all, headers_out) = visible_connections(
+        &node,
+        &access,
+        ConnectionDetail::Connections,
+        belongs_to_user,
+    )
+    .await;
+    let reason = close_reason(&headers);
+    for conn in &all {
+        match close_one(&node, conn, &reason).await {
             // It has ended meanwhile.
             Err(error) if error.is_not_found() => {}
             result => result?,
@@ -179,143 +192,158 @@ pub(crate) async fn close_of_user(
     Ok((StatusCode::NO_CONTENT, headers_out))
 }
 
-fn reason(headers: &HeaderMap) -> String {
-    let given = headers.get(REASON).and_then(|value| value.to_str().ok());
-    given
+fn close_reason(headers: &HeaderMap) -> String {
+    let header_value = headers
+        .get(REASON_HEADER)
+        .and_then(|value| value.to_str().ok());
+    header_value
         .filter(|reason| !reason.is_empty())
         .unwrap_or("Closed via management API")
         .to_owned()
 }
 
-async fn close_one(node: &Arc<Node>, seen: &Seen, reason: &str) -> Result<(), Error> {
+async fn close_one(node: &Arc<Node>, conn: &NodeConnection, reason: &str) -> Result<(), Error> {
     let closed = node
-        .operators()
-        .close_connection(&who(), seen.node, &seen.info, reason, PEERS_DEADLINE)
+        .admin()
+        .close_connection(
+            &current_actor(),
+            conn.node,
+            &conn.info,
+            reason,
+            PEER_TIMEOUT,
+        )
         .await;
     match closed {
         Some(true) => Ok(()),
         Some(false) => Err(Error::not_found(format!(
             "no connection '{}'",
-            seen.info.name
+            conn.info.name
         ))),
         None => Err(Error::unavailable(format!(
             "node '{}' did not answer; whether the connection is closed is not known",
-            seen.node_name
+            conn.node_name
         ))),
     }
 }
 
 pub(crate) async fn channels(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
-) -> Rows {
-    channels_of(&node, &access, &parameters, |_| true).await
+    parameters: QueryParams,
+) -> ListResponse {
+    list_channels(&node, &access, &parameters, |_| true).await
 }
 
 pub(crate) async fn channels_of_vhost(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
-) -> Rows {
-    channels_of(&node, &access, &parameters, |info| info.vhost == vhost).await
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> ListResponse {
+    list_channels(&node, &access, &parameters, |info| info.vhost == vhost).await
 }
 
-async fn channels_of(
+async fn list_channels(
     node: &Arc<Node>,
     access: &Access,
-    parameters: &Parameters,
-    only: impl Fn(&ConnectionInfo) -> bool,
-) -> Rows {
+    parameters: &QueryParams,
+    filter: impl Fn(&ConnectionInfo) -> bool,
+) -> ListResponse {
     let listing = Listing::new(parameters)?;
-    let (all, headers) = seen(node, access, Detail::Channels, only).await;
-    let rows = listing.of_rows(all.iter().flat_map(channel_rows).collect())?;
+    let (all, headers) =
+        visible_connections(node, access, ConnectionDetail::Channels, filter).await;
+    let rows = listing.apply(all.iter().flat_map(channel_rows).collect())?;
     Ok((headers, Json(rows)))
 }
 
 pub(crate) async fn channels_of_connection(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(name): Names<String>,
-    parameters: Parameters,
+    PathParams(name): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let listing = Listing::new(&parameters)?;
-    let seen = named(&node, &access, Detail::Channels, &name).await?;
-    Ok(Json(listing.of_rows(channel_rows(&seen))?))
+    let conn = find_connection(&node, &access, ConnectionDetail::Channels, &name).await?;
+    Ok(Json(listing.apply(channel_rows(&conn))?))
 }
 
 /// A connection's or channel's name as it stands in a path: some clients write a space there as in a query. No name has a plus sign of its own.
-fn in_path(name: &str) -> String {
+fn decode_path_name(name: &str) -> String {
     name.replace('+', " ")
 }
 
 /// A channel by its name, which is its connection's and its number in brackets.
-pub(crate) async fn channel_named(
-    State(node): Shared,
+pub(crate) async fn get_channel(
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
-    let name = in_path(&name);
-    let none = || Error::not_found(format!("no channel '{name}'"));
-    let (connection, _) = name.rsplit_once(" (").ok_or_else(none)?;
+    let name = decode_path_name(&name);
+    let not_found = || Error::not_found(format!("no channel '{name}'"));
+    let (connection, _) = name.rsplit_once(" (").ok_or_else(not_found)?;
     let of_connection = |info: &ConnectionInfo| info.name == connection;
     // At once: a node that hangs is waited for once.
-    let (seen, (mut consumers, _)) = tokio::join!(
-        named(&node, &access, Detail::Channels, connection),
+    let (conn, (mut consumers, _)) = tokio::join!(
+        find_connection(&node, &access, ConnectionDetail::Channels, connection),
         consumer_rows(&node, &access, of_connection),
     );
-    let seen = seen.map_err(|error| if error.is_not_found() { none() } else { error })?;
-    let row = channel_rows(&seen)
+    let conn = conn.map_err(|error| {
+        if error.is_not_found() {
+            not_found()
+        } else {
+            error
+        }
+    })?;
+    let row = channel_rows(&conn)
         .into_iter()
         .find(|row| row["name"] == name.as_str());
-    let mut row = row.ok_or_else(none)?;
+    let mut row = row.ok_or_else(not_found)?;
     consumers.retain(|consumer| consumer["channel_details"]["name"] == name.as_str());
     row["consumer_details"] = json!(consumers);
     Ok(Json(row))
 }
 
 pub(crate) async fn consumers(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
-) -> Rows {
+    parameters: QueryParams,
+) -> ListResponse {
     let listing = Listing::new(&parameters)?;
     let (rows, headers) = consumer_rows(&node, &access, |_| true).await;
-    Ok((headers, Json(listing.of_rows(rows)?)))
+    Ok((headers, Json(listing.apply(rows)?)))
 }
 
 pub(crate) async fn consumers_of_vhost(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
-) -> Rows {
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> ListResponse {
     let listing = Listing::new(&parameters)?;
     let (mut rows, headers) = consumer_rows(&node, &access, |_| true).await;
     rows.retain(|row| row["queue"]["vhost"] == vhost.as_str());
-    Ok((headers, Json(listing.of_rows(rows)?)))
+    Ok((headers, Json(listing.apply(rows)?)))
 }
 
 /// The consumers of a queue: whoever sees the queue sees them.
 pub(crate) async fn consumers_of_queue(node: &Arc<Node>, queue: QueueId) -> Vec<Value> {
-    let observed = node
-        .operators()
-        .connections(Detail::Consumers, PEERS_DEADLINE)
+    let reports = node
+        .admin()
+        .connections(ConnectionDetail::Consumers, PEER_TIMEOUT)
         .await;
     let table = node.metadata().table().read();
     let mut rows = Vec::new();
-    for (id, infos) in observed.answers {
+    for (id, infos) in reports.responses {
         let node_name = table.node(id).map_or(String::new(), |n| n.name.clone());
         for info in infos {
-            let seen = Seen {
+            let conn = NodeConnection {
                 node: id,
                 node_name: node_name.clone(),
                 info,
             };
-            let consumers = seen.info.live.iter().flat_map(|live| &live.consumers);
+            let consumers = conn.info.live.iter().flat_map(|live| &live.consumers);
             let of_queue = consumers.filter(|c| c.queue == queue.0);
-            rows.extend(of_queue.filter_map(|c| consumer(&seen, c, &table)));
+            rows.extend(of_queue.filter_map(|c| consumer_json(&conn, c, &table)));
         }
     }
     rows
@@ -324,37 +352,38 @@ pub(crate) async fn consumers_of_queue(node: &Arc<Node>, queue: QueueId) -> Vec<
 async fn consumer_rows(
     node: &Arc<Node>,
     access: &Access,
-    only: impl Fn(&ConnectionInfo) -> bool,
+    filter: impl Fn(&ConnectionInfo) -> bool,
 ) -> (Vec<Value>, HeaderMap) {
-    let (all, headers) = seen(node, access, Detail::Consumers, only).await;
+    let (all, headers) =
+        visible_connections(node, access, ConnectionDetail::Consumers, filter).await;
     let table = node.metadata().table().read();
     let mut rows = Vec::new();
-    for seen in &all {
-        let consumers = seen.info.live.iter().flat_map(|live| &live.consumers);
-        rows.extend(consumers.filter_map(|c| consumer(seen, c, &table)));
+    for conn in &all {
+        let consumers = conn.info.live.iter().flat_map(|live| &live.consumers);
+        rows.extend(consumers.filter_map(|c| consumer_json(conn, c, &table)));
     }
     (rows, headers)
 }
 
 /// How many connections, channels and consumers the user sees, for the overview.
 pub(crate) async fn totals(node: &Arc<Node>, access: &Access) -> (u64, u64) {
-    let (all, _) = seen(node, access, Detail::Connections, |_| true).await;
+    let (all, _) = visible_connections(node, access, ConnectionDetail::Connections, |_| true).await;
     let channels = all
         .iter()
-        .filter_map(|seen| seen.info.live.as_ref())
+        .filter_map(|conn| conn.info.live.as_ref())
         .map(|live| live.channel_count);
     (all.len() as u64, channels.sum())
 }
 
-fn connection(seen: &Seen) -> Value {
-    let info = &seen.info;
+fn connection_json(conn: &NodeConnection) -> Value {
+    let info = &conn.info;
     let mut fields = Map::new();
     let (peer_host, peer_port) = host_and_port(info.peer);
     let (host, port) = host_and_port(info.local);
     let properties = arguments::to_json(&info.client_properties);
     let row = json!({
         "name": info.name,
-        "node": seen.node_name,
+        "node": conn.node_name,
         "type": if info.local.is_some() { "network" } else { "direct" },
         "protocol": if info.local.is_some() { "AMQP 0-9-1" } else { "Direct 0-9-1" },
         "user": info.user,
@@ -372,11 +401,11 @@ fn connection(seen: &Seen) -> Value {
         "connected_at": info.connected_at,
         "ssl": info.tls.is_some(),
     });
-    let named = row["client_properties"].get("connection_name").cloned();
+    let client_name = row["client_properties"].get("connection_name").cloned();
     if let Value::Object(row) = row {
         fields.extend(row);
     }
-    if let Some(name) = named {
+    if let Some(name) = client_name {
         fields.insert("user_provided_name".into(), name);
     }
     if let Some(tls) = &info.tls {
@@ -392,34 +421,34 @@ fn connection(seen: &Seen) -> Value {
     Value::Object(fields)
 }
 
-fn add_live(fields: &mut Map<String, Value>, live: &Live) {
+fn add_live(fields: &mut Map<String, Value>, live: &ConnectionStatus) {
     fields.insert("state".into(), json!(live.state));
     fields.insert("channels".into(), json!(live.channel_count));
-    put(fields, "recv_oct", live.received);
-    put(fields, "send_oct", live.sent);
+    put_counter(fields, "recv_oct", live.received);
+    put_counter(fields, "send_oct", live.sent);
     fields.insert("recv_cnt".into(), json!(live.reads));
     fields.insert("send_cnt".into(), json!(live.writes));
     fields.insert("send_pend".into(), json!(live.pending));
 }
 
-fn channel_rows(seen: &Seen) -> Vec<Value> {
-    let channels = seen.info.live.iter().flat_map(|live| &live.channels);
-    channels.map(|c| channel(seen, c)).collect()
+fn channel_rows(conn: &NodeConnection) -> Vec<Value> {
+    let channels = conn.info.live.iter().flat_map(|live| &live.channels);
+    channels.map(|c| channel_json(conn, c)).collect()
 }
 
-fn channel_name(seen: &Seen, number: u16) -> String {
-    format!("{} ({number})", seen.info.name)
+fn channel_name(conn: &NodeConnection, number: u16) -> String {
+    format!("{} ({number})", conn.info.name)
 }
 
-fn channel(seen: &Seen, channel: &ChannelInfo) -> Value {
-    let (peer_host, peer_port) = host_and_port(seen.info.peer);
+fn channel_json(conn: &NodeConnection, channel: &ChannelInfo) -> Value {
+    let (peer_host, peer_port) = host_and_port(conn.info.peer);
     json!({
-        "name": channel_name(seen, channel.number),
+        "name": channel_name(conn, channel.number),
         "number": channel.number,
-        "node": seen.node_name,
-        "user": seen.info.user,
-        "user_who_performed_action": seen.info.user,
-        "vhost": seen.info.vhost,
+        "node": conn.node_name,
+        "user": conn.info.user,
+        "user_who_performed_action": conn.info.user,
+        "vhost": conn.info.vhost,
         "state": if channel.closing { "closing" } else { "running" },
         "transactional": channel.transactional,
         "confirm": channel.confirm,
@@ -430,15 +459,19 @@ fn channel(seen: &Seen, channel: &ChannelInfo) -> Value {
         "acks_uncommitted": channel.acks_uncommitted,
         "prefetch_count": channel.prefetch,
         "global_prefetch_count": channel.global_prefetch,
-        "message_stats": described(&channel.stats),
-        "connection_details": {"name": seen.info.name, "peer_host": peer_host, "peer_port": peer_port},
+        "message_stats": message_stats_json(&channel.stats),
+        "connection_details": {"name": conn.info.name, "peer_host": peer_host, "peer_port": peer_port},
     })
 }
 
 /// None once the queue is gone: its consumers are about to be.
-fn consumer(seen: &Seen, consumer: &ConsumerInfo, table: &warren_routing::Table) -> Option<Value> {
+fn consumer_json(
+    conn: &NodeConnection,
+    consumer: &ConsumerInfo,
+    table: &warren_routing::Table,
+) -> Option<Value> {
     let queue = table.queue_by_id(QueueId(consumer.queue))?;
-    let (peer_host, peer_port) = host_and_port(seen.info.peer);
+    let (peer_host, peer_port) = host_and_port(conn.info.peer);
     Some(json!({
         "consumer_tag": consumer.tag,
         "queue": {"name": queue.name, "vhost": queue.vhost},
@@ -447,7 +480,7 @@ fn consumer(seen: &Seen, consumer: &ConsumerInfo, table: &warren_routing::Table)
         "prefetch_count": consumer.prefetch,
         "arguments": crate::arguments::to_json(&consumer.arguments),
         // 0: deliveries may be held for ever.
-        "consumer_timeout": consumer.timeout_ms.or_else(|| table.rules(&queue).consumer_timeout_ms).unwrap_or(0),
+        "consumer_timeout": consumer.timeout_ms.or_else(|| table.queue_settings(&queue).consumer_timeout_ms).unwrap_or(0),
         "active": consumer.active && consumer.single_active != Some(false),
         "activity_status": match (consumer.active, consumer.single_active) {
             (false, _) => "suspected_down",
@@ -456,13 +489,13 @@ fn consumer(seen: &Seen, consumer: &ConsumerInfo, table: &warren_routing::Table)
             (true, Some(false)) => "waiting",
         },
         "channel_details": {
-            "connection_name": seen.info.name,
-            "name": channel_name(seen, consumer.channel),
-            "node": seen.node_name,
+            "connection_name": conn.info.name,
+            "name": channel_name(conn, consumer.channel),
+            "node": conn.node_name,
             "number": consumer.channel,
             "peer_host": peer_host,
             "peer_port": peer_port,
-            "user": seen.info.user,
+            "user": conn.info.user,
         },
     }))
 }

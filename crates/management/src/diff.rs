@@ -1,17 +1,17 @@
 //! Whether the nodes' routing tables are equal, and what they differ in if not. They never should differ; who suspects that they do finds out here.
 
 use crate::access::Access;
-use crate::status::{hex, reachable};
-use crate::{PEERS_DEADLINE, Shared, arguments};
+use crate::status::{hex, reachable_address};
+use crate::{NodeState, PEER_TIMEOUT, arguments};
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use warren_model::NodeId;
-use warren_node::{Described, Difference};
+use warren_node::{DiffRecord, Difference};
 use warren_routing::Table;
 
 /// Kinds of definitions that are not shown elsewhere to everybody who may ask here.
-const OF_ADMINISTRATORS: [&str; 6] = [
+const ADMINISTRATOR_ONLY_KINDS: [&str; 6] = [
     "user",
     "user_limits",
     "permission",
@@ -22,25 +22,28 @@ const OF_ADMINISTRATORS: [&str; 6] = [
 
 /// Compares the tables of all nodes. A definition that two nodes have in two forms stands there
 /// twice; one that the user may not see elsewhere is not shown.
-pub(crate) async fn diff(State(node): Shared, Extension(access): Extension<Access>) -> Json<Value> {
-    let diff = node.operators().table_diff(PEERS_DEADLINE).await;
+pub(crate) async fn diff(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+) -> Json<Value> {
+    let diff = node.admin().table_diff(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
-    let mut said: Vec<_> = diff.nodes.iter().collect();
-    said.sort_by_key(|(id, _)| name(&table, **id));
-    let nodes = said.into_iter().map(|(id, said)| {
-        let error = said.is_none().then(|| why_silent(&table, *id));
+    let mut summaries: Vec<_> = diff.nodes.iter().collect();
+    summaries.sort_by_key(|(id, _)| node_name(&table, **id));
+    let nodes = summaries.into_iter().map(|(id, summary)| {
+        let error = summary.is_none().then(|| unresponsive_reason(&table, *id));
         json!({
-            "node": name(&table, *id),
-            "http": table.node(*id).map(|known| reachable(&known.http, &known.address)),
-            "ring_epoch": said.as_ref().and_then(|said| said.ring_epoch),
-            "applied_index": said.as_ref().map(|said| said.index),
-            "digest": said.as_ref().map(|said| hex(&said.digest)),
+            "node": node_name(&table, *id),
+            "http": table.node(*id).map(|member| reachable_address(&member.http, &member.address)),
+            "ring_epoch": summary.as_ref().and_then(|summary| summary.ring_epoch),
+            "applied_index": summary.as_ref().map(|summary| summary.index),
+            "digest": summary.as_ref().map(|summary| hex(&summary.digest)),
             "error": error,
         })
     });
-    let differences = diff.differences.iter().map(|one| {
-        let mut row = described(&table, one);
-        if !may_see(&access, &table, &one.record) {
+    let differences = diff.differences.iter().map(|difference| {
+        let mut row = difference_json(&table, difference);
+        if !may_see(&access, &table, &difference.record) {
             row["object"] = Value::Null;
         }
         row
@@ -54,45 +57,45 @@ pub(crate) async fn diff(State(node): Shared, Extension(access): Extension<Acces
 }
 
 /// Whether the user could see a definition elsewhere, too.
-fn may_see(access: &Access, table: &Table, record: &Described) -> bool {
+fn may_see(access: &Access, table: &Table, record: &DiffRecord) -> bool {
     let vhost = record.fields.get("vhost");
     access.is_administrator()
-        || !OF_ADMINISTRATORS.contains(&record.kind.as_str())
-            && vhost.is_none_or(|vhost| access.enters(table, vhost))
+        || !ADMINISTRATOR_ONLY_KINDS.contains(&record.kind.as_str())
+            && vhost.is_none_or(|vhost| access.can_access_vhost(table, vhost))
 }
 
-fn name(table: &Table, id: NodeId) -> String {
+fn node_name(table: &Table, id: NodeId) -> String {
     table
         .node(id)
-        .map_or_else(|| id.to_string(), |known| known.name.clone())
+        .map_or_else(|| id.to_string(), |member| member.name.clone())
 }
 
-fn why_silent(table: &Table, id: NodeId) -> String {
-    if table.node(id).is_some_and(|known| known.up) {
+fn unresponsive_reason(table: &Table, id: NodeId) -> String {
+    if table.node(id).is_some_and(|member| member.up) {
         format!(
             "it did not answer within {} s: it cannot be reached, or is of a release that knows no such question",
-            PEERS_DEADLINE.as_secs()
+            PEER_TIMEOUT.as_secs()
         )
     } else {
         "it is down".to_owned()
     }
 }
 
-fn described(table: &Table, difference: &Difference) -> Value {
+fn difference_json(table: &Table, difference: &Difference) -> Value {
     let names = |ids: &[NodeId]| {
-        let mut names: Vec<_> = ids.iter().map(|id| name(table, *id)).collect();
+        let mut names: Vec<_> = ids.iter().map(|id| node_name(table, *id)).collect();
         names.sort_unstable();
         names
     };
     let record = &difference.record;
     let mut object = json!(record.fields);
-    if let Some(given) = &record.arguments {
+    if let Some(encoded) = &record.arguments {
         let field = if record.kind.ends_with("policy") {
             "definition"
         } else {
             "arguments"
         };
-        object[field] = arguments::to_json(given);
+        object[field] = arguments::to_json(encoded);
     }
     json!({
         "kind": record.kind,
@@ -108,8 +111,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn a_difference_names_its_nodes_and_its_arguments() {
-        let record = Described {
+    fn difference_lists_nodes_and_arguments() {
+        let record = DiffRecord {
             hash: 1,
             kind: "queue".into(),
             fields: BTreeMap::from([("name".to_owned(), "q".to_owned())]),
@@ -122,19 +125,19 @@ mod tests {
         };
         let id = |number: u64| NodeId(number).to_string();
         assert_eq!(
-            described(&Table::new(), &difference),
+            difference_json(&Table::new(), &difference),
             json!({"kind": "queue", "object": {"name": "q", "arguments": {}}, "present_on": [id(1)], "absent_on": [id(2), id(3)]})
         );
     }
 
     #[test]
-    fn monitors_see_what_they_see_elsewhere() {
-        let may = |tag: &str, kind: &str, field: &str| {
+    fn diff_hides_definitions_that_user_cannot_access() {
+        let is_visible = |tag: &str, kind: &str, field: &str| {
             let access = Access {
                 name: "w".into(),
                 tags: vec![tag.to_owned()],
             };
-            let record = Described {
+            let record = DiffRecord {
                 hash: 1,
                 kind: kind.into(),
                 fields: BTreeMap::from([(field.to_owned(), "x".to_owned())]),
@@ -142,10 +145,10 @@ mod tests {
             };
             may_see(&access, &Table::new(), &record)
         };
-        assert!(may("monitoring", "node", "name"));
+        assert!(is_visible("monitoring", "node", "name"));
         for (kind, field) in [("queue", "vhost"), ("user", "name")] {
-            assert!(!may("monitoring", kind, field), "{kind}");
-            assert!(may("administrator", kind, field), "{kind}");
+            assert!(!is_visible("monitoring", kind, field), "{kind}");
+            assert!(is_visible("administrator", kind, field), "{kind}");
         }
     }
 }

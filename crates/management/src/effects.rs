@@ -8,10 +8,12 @@ use axum::http::{HeaderMap, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use serde_json::Value;
 use warren_model::Definition;
-use warren_routing::{DELAYED, DELAYED_TYPE, QUEUE_VERSION, is_rule_argument, is_rule_key};
+use warren_routing::{
+    DELAYED, DELAYED_TYPE, QUEUE_VERSION, is_setting_argument, is_setting_policy_key,
+};
 
 /// Arguments of queues that have an effect without being rules.
-const OF_QUEUES: [&str; 4] = [
+const QUEUE_ARGUMENTS: [&str; 4] = [
     "x-queue-type",
     "x-quorum-initial-group-size",
     "x-queue-leader-locator",
@@ -19,11 +21,11 @@ const OF_QUEUES: [&str; 4] = [
 ];
 /// An argument of every exchange.
 const ALTERNATE: &str = "alternate-exchange";
-/// Arguments of exchanges of the type [`HASHING`].
-const OF_HASHING: [&str; 2] = ["hash-header", "hash-property"];
-const HASHING: &str = "x-consistent-hash";
+/// Arguments of exchanges of the type [`CONSISTENT_HASH`].
+const CONSISTENT_HASH_ARGUMENTS: [&str; 2] = ["hash-header", "hash-property"];
+const CONSISTENT_HASH: &str = "x-consistent-hash";
 /// Keys of policies that have an effect without being rules.
-const OF_POLICIES: [&str; 4] = [
+const POLICY_KEYS: [&str; 4] = [
     ALTERNATE,
     "target-group-size",
     "queue-leader-locator",
@@ -41,21 +43,23 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
     match definition {
         // Names without the prefix are somebody's notes.
-        Definition::Queue(queue) => names(&queue.arguments, |name, value| {
+        Definition::Queue(queue) => unsupported_keys(&queue.arguments, |name, value| {
             name.strip_prefix("x-")
-                .is_none_or(|key| is_the_store(key, value))
-                || OF_QUEUES.contains(&name)
-                || is_rule_argument(name)
+                .is_none_or(|key| is_current_queue_version(key, value))
+                || QUEUE_ARGUMENTS.contains(&name)
+                || is_setting_argument(name)
         }),
         // RabbitMQ's own arguments of exchanges have no prefix that would tell them from notes.
-        Definition::Exchange(exchange) => names(&exchange.arguments, |name, _| {
-            let may_hash = [HASHING, DELAYED].contains(&&*exchange.kind);
+        Definition::Exchange(exchange) => unsupported_keys(&exchange.arguments, |name, _| {
+            let may_hash = [CONSISTENT_HASH, DELAYED].contains(&&*exchange.kind);
             name == ALTERNATE
-                || may_hash && OF_HASHING.contains(&name)
+                || may_hash && CONSISTENT_HASH_ARGUMENTS.contains(&name)
                 || exchange.kind == DELAYED && name == DELAYED_TYPE
         }),
-        Definition::Policy(policy) => names(&policy.definition, |name, value| {
-            OF_POLICIES.contains(&name) || is_rule_key(name) || is_the_store(name, value)
+        Definition::Policy(policy) => unsupported_keys(&policy.definition, |name, value| {
+            POLICY_KEYS.contains(&name)
+                || is_setting_policy_key(name)
+                || is_current_queue_version(name, value)
         }),
         Definition::Parameter { parameter, .. } if parameter.component == vhosts::COMPONENT => {
             Vec::new()
@@ -76,28 +80,28 @@ pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
 }
 
 /// Whether it asks for the store that every queue gets. Imports bring others.
-fn is_the_store(key: &str, value: &Value) -> bool {
+fn is_current_queue_version(key: &str, value: &Value) -> bool {
     key == "queue-version" && *value == QUEUE_VERSION
 }
 
 /// The names in a field table that are not spared.
-fn names(entries: &[u8], is_spared: impl Fn(&str, &Value) -> bool) -> Vec<String> {
+fn unsupported_keys(entries: &[u8], is_accepted: impl Fn(&str, &Value) -> bool) -> Vec<String> {
     let Value::Object(fields) = arguments::to_json(entries) else {
         return Vec::new();
     };
-    let named = fields
+    let unsupported = fields
         .into_iter()
-        .filter(|(name, value)| !is_spared(name, value));
-    named.map(|(name, _)| name).collect()
+        .filter(|(name, value)| !is_accepted(name, value));
+    unsupported.map(|(name, _)| name).collect()
 }
 
 /// The header that tells who has put a definition what of it has no effect; none if all has. Names are divided by commas, and percent-encoded where they need it.
-pub(crate) fn told(definition: &Definition) -> HeaderMap {
-    of_objects(without_effect(definition).iter().map(String::as_str))
+pub(crate) fn without_effect_header(definition: &Definition) -> HeaderMap {
+    header_from_names(without_effect(definition).iter().map(String::as_str))
 }
 
 /// The same of an import: the objects in it that are passed over.
-pub(crate) fn of_objects<'a>(names: impl Iterator<Item = &'a str>) -> HeaderMap {
+pub(crate) fn header_from_names<'a>(names: impl Iterator<Item = &'a str>) -> HeaderMap {
     let mut text = String::new();
     for name in names {
         let name = percent_encode(name.as_bytes(), ESCAPED).to_string();

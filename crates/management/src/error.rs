@@ -13,7 +13,7 @@ pub(crate) struct Error {
     error: &'static str,
     reason: String,
     /// Why somebody may not know the true answer.
-    hides: Option<String>,
+    hidden_reason: Option<String>,
 }
 
 impl Error {
@@ -22,7 +22,7 @@ impl Error {
             status,
             error,
             reason: reason.into(),
-            hides: None,
+            hidden_reason: None,
         }
     }
 
@@ -32,8 +32,8 @@ impl Error {
     }
 
     /// The same, with a reason that says what it is about.
-    pub(crate) fn within(mut self, what: &str) -> Self {
-        self.reason = format!("{what}: {}", self.reason);
+    pub(crate) fn with_context(mut self, context: &str) -> Self {
+        self.reason = format!("{context}: {}", self.reason);
         self
     }
 
@@ -55,7 +55,7 @@ impl Error {
     /// There is, and it is not to be known of: the answer is the same.
     pub(crate) fn hidden_vhost(vhost: &str) -> Self {
         Self {
-            hides: Some(format!(
+            hidden_reason: Some(format!(
                 "User not authorised to access virtual host '{vhost}'"
             )),
             ..Self::no_vhost(vhost)
@@ -63,7 +63,7 @@ impl Error {
     }
 
     /// The path has other methods.
-    pub(crate) fn no_such_method() -> Self {
+    pub(crate) fn method_not_allowed() -> Self {
         Self::new(
             StatusCode::METHOD_NOT_ALLOWED,
             "method_not_allowed",
@@ -123,11 +123,11 @@ impl IntoResponse for Error {
                 header::WWW_AUTHENTICATE,
                 "Basic realm=\"Warren Management\"",
             )];
-            let why = Extension(NotAuthorised(self.reason));
-            return (self.status, challenge, why, body).into_response();
+            let denial = Extension(NotAuthorised(self.reason));
+            return (self.status, challenge, denial, body).into_response();
         }
-        match self.hides {
-            Some(why) => (self.status, Extension(NotAuthorised(why)), body).into_response(),
+        match self.hidden_reason {
+            Some(denial) => (self.status, Extension(NotAuthorised(denial)), body).into_response(),
             None => (self.status, body).into_response(),
         }
     }

@@ -2,11 +2,11 @@
 
 use crate::access::Access;
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
+use crate::extract::{JsonBody, PathParams, QueryParams};
 use crate::listing::Listing;
 use crate::{
-    CHUNK, PEERS_DEADLINE, Shared, arguments, change_for, check_name, connections, effects,
-    exchange_name, policies, put_status,
+    CHUNK_SIZE, NodeState, PEER_TIMEOUT, arguments, check_name, connections, effects,
+    exchange_name, policies, propose_if_permitted, put_status,
 };
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
@@ -20,25 +20,28 @@ use warren_node::{MessageStats, Node};
 use warren_routing::{ExchangeView, Table};
 
 /// The type of an exchange that names none, as AMQP has it.
-const KIND: &str = "direct";
+const DEFAULT_TYPE: &str = "direct";
 
 /// Publish counts of exchanges, by virtual host and name.
-type Stats = BTreeMap<(String, String), MessageStats>;
+type ExchangeStatsMap = BTreeMap<(String, String), MessageStats>;
 
 /// Exchanges, and a header with the nodes that did not say what was published through them.
-type Answer = Result<(HeaderMap, Json<Value>), Error>;
+type ExchangeResponse = Result<(HeaderMap, Json<Value>), Error>;
 
 /// Publish counts of all exchanges, or of one.
-async fn stats(node: &Arc<Node>, only: Option<(&str, &str)>) -> (Stats, HeaderMap) {
+async fn fetch_stats(
+    node: &Arc<Node>,
+    only: Option<(&str, &str)>,
+) -> (ExchangeStatsMap, HeaderMap) {
     let only = only.map(|(vhost, name)| (vhost.to_owned(), name.to_owned()));
-    let (stats, silent) = node.operators().exchange_stats(only, PEERS_DEADLINE).await;
+    let (stats, unresponsive) = node.admin().exchange_stats(only, PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
-    let names = silent.into_iter().filter_map(|id| table.node(id));
-    let headers = connections::silent(names.map(|node| node.name.clone()));
+    let names = unresponsive.into_iter().filter_map(|id| table.node(id));
+    let headers = connections::unresponsive_nodes_header(names.map(|node| node.name.clone()));
     (stats, headers)
 }
 
-fn described(table: &Table, exchange: &ExchangeView<'_>, stats: &Stats) -> Value {
+fn exchange_json(table: &Table, exchange: &ExchangeView<'_>, stats: &ExchangeStatsMap) -> Value {
     let mut row = json!({
         "name": exchange.name,
         "vhost": exchange.vhost,
@@ -49,42 +52,42 @@ fn described(table: &Table, exchange: &ExchangeView<'_>, stats: &Stats) -> Value
         "arguments": arguments::to_json(exchange.arguments),
     });
     let effective = table.policy_of_exchange(exchange.vhost, exchange.name);
-    if let Some(applied) = policies::InRow::of(&effective) {
-        applied.put(&mut row);
+    if let Some(applied) = policies::AppliedPolicies::from_effective(&effective) {
+        applied.add_to(&mut row);
     }
     let key = (exchange.vhost.to_owned(), exchange.name.to_owned());
     if let Some(stats) = stats.get(&key) {
-        row["message_stats"] = crate::stats::described(stats);
+        row["message_stats"] = crate::stats::message_stats_json(stats);
     }
     row
 }
 
 pub(crate) async fn list_all(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
-) -> Answer {
-    listed(&node, &access, None, &parameters).await
+    parameters: QueryParams,
+) -> ExchangeResponse {
+    list_exchanges(&node, &access, None, &parameters).await
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
-) -> Answer {
-    listed(&node, &access, Some(&vhost), &parameters).await
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> ExchangeResponse {
+    list_exchanges(&node, &access, Some(&vhost), &parameters).await
 }
 
-async fn listed(
+async fn list_exchanges(
     node: &Arc<Node>,
     access: &Access,
     vhost: Option<&str>,
-    parameters: &Parameters,
-) -> Answer {
+    parameters: &QueryParams,
+) -> ExchangeResponse {
     let listing = Listing::new(parameters)?;
-    let vhosts = access.vhosts(&node.metadata().table().read(), vhost);
-    let (stats, headers) = stats(node, None).await;
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), vhost);
+    let (stats, headers) = fetch_stats(node, None).await;
     let mut rows = Vec::new();
     for vhost in vhosts {
         let names = |table: &Table| -> Vec<String> {
@@ -92,78 +95,81 @@ async fn listed(
             of_vhost.map(|exchange| exchange.name.to_owned()).collect()
         };
         let names = names(&node.metadata().table().read());
-        for names in names.chunks(CHUNK) {
+        for names in names.chunks(CHUNK_SIZE) {
             // Some at a time: whoever applies an entry waits for the table.
             let table = node.metadata().table().read();
-            let there = names.iter().filter_map(|name| table.exchange(&vhost, name));
-            rows.extend(there.map(|exchange| described(&table, &exchange, &stats)));
+            let existing = names.iter().filter_map(|name| table.exchange(&vhost, name));
+            rows.extend(existing.map(|exchange| exchange_json(&table, &exchange, &stats)));
         }
     }
-    Ok((headers, listing.of_rows(rows).map(Json)?))
+    Ok((headers, listing.apply(rows).map(Json)?))
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Names((vhost, name)): Names<(String, String)>,
-) -> Answer {
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+) -> ExchangeResponse {
     let name = exchange_name(&name);
-    let (stats, headers) = stats(&node, Some((&vhost, name))).await;
+    let (stats, headers) = fetch_stats(&node, Some((&vhost, name))).await;
     let table = node.metadata().table().read();
     let exchange = table.exchange(&vhost, name);
-    let row = exchange.map(|exchange| described(&table, &exchange, &stats));
-    let row = row.ok_or_else(|| none(&vhost, name))?;
+    let row = exchange.map(|exchange| exchange_json(&table, &exchange, &stats));
+    let row = row.ok_or_else(|| exchange_not_found(&vhost, name))?;
     Ok((headers, Json(row)))
 }
 
 /// Declares an exchange: 201 if it is new, 204 if it is there already as asked.
 pub(crate) async fn put(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names((vhost, name)): Names<(String, String)>,
-    body: Body,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
     check_name("name of the exchange", &name)?;
     let name = exchange_name(&name).to_owned();
-    let known = {
+    let existed = {
         let table = node.metadata().table().read();
         table.exchange(&vhost, &name).is_some()
     };
     let declare = DeclareExchange {
         vhost,
         name,
-        kind: body.optional_text("type")?.unwrap_or(KIND).to_owned(),
+        kind: body
+            .optional_str("type")?
+            .unwrap_or(DEFAULT_TYPE)
+            .to_owned(),
         durable: body.flag("durable")?,
         auto_delete: body.flag("auto_delete")?,
         internal: body.flag("internal")?,
         arguments: body.arguments()?,
     };
-    let told = effects::told(&Definition::Exchange(declare.clone()));
-    change_for(&node, &access, Command::DeclareExchange(declare)).await?;
-    Ok((put_status(known), told))
+    let headers = effects::without_effect_header(&Definition::Exchange(declare.clone()));
+    propose_if_permitted(&node, &access, Command::DeclareExchange(declare)).await?;
+    Ok((put_status(existed), headers))
 }
 
 pub(crate) async fn delete(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names((vhost, name)): Names<(String, String)>,
-    parameters: Parameters,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    parameters: QueryParams,
 ) -> Result<StatusCode, Error> {
     let name = exchange_name(&name).to_owned();
     {
         let table = node.metadata().table().read();
         table
             .exchange(&vhost, &name)
-            .ok_or_else(|| none(&vhost, &name))?;
+            .ok_or_else(|| exchange_not_found(&vhost, &name))?;
     }
     let delete = Command::DeleteExchange {
         vhost,
         name,
         if_unused: parameters.is_true("if-unused"),
     };
-    change_for(&node, &access, delete).await?;
+    propose_if_permitted(&node, &access, delete).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(crate) fn none(vhost: &str, name: &str) -> Error {
+pub(crate) fn exchange_not_found(vhost: &str, name: &str) -> Error {
     Error::not_found(format!("no exchange '{name}' in vhost '{vhost}'"))
 }

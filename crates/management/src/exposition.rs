@@ -27,7 +27,7 @@ impl Exposition {
         self.0.push_str(name);
         for (i, (label, text)) in labels.iter().enumerate() {
             let opening = if i == 0 { '{' } else { ',' };
-            let _ = write!(self.0, "{opening}{label}=\"{}\"", escaped(text));
+            let _ = write!(self.0, "{opening}{label}=\"{}\"", escape_label_value(text));
         }
         if !labels.is_empty() {
             self.0.push('}');
@@ -63,7 +63,7 @@ impl IntoResponse for Exposition {
     }
 }
 
-fn escaped(text: &str) -> String {
+fn escape_label_value(text: &str) -> String {
     text.replace('\\', "\\\\")
         .replace('"', "\\\"")
         .replace('\n', "\\n")
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_are_written_as_prometheus_reads_them() {
+    fn samples_use_prometheus_text_format() {
         let mut out = Exposition::default();
         out.gauge("a", "What it is", 1.5);
         out.family("b", "counter", "Other");

@@ -11,9 +11,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 /// The names in a path, percent-decoded.
-pub(crate) struct Names<T>(pub(crate) T);
+pub(crate) struct PathParams<T>(pub(crate) T);
 
-impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Names<T> {
+impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathParams<T> {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
@@ -25,9 +25,9 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Names<T
 }
 
 /// The parameters after the question mark, in their order.
-pub(crate) struct Parameters(Vec<(String, String)>);
+pub(crate) struct QueryParams(Vec<(String, String)>);
 
-impl Parameters {
+impl QueryParams {
     /// The first one of that name.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0
@@ -45,7 +45,7 @@ impl Parameters {
     }
 
     #[cfg(test)]
-    pub(crate) fn of(pairs: &[(&str, &str)]) -> Self {
+    pub(crate) fn from_pairs(pairs: &[(&str, &str)]) -> Self {
         Self(
             pairs
                 .iter()
@@ -60,7 +60,7 @@ impl Parameters {
     }
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Parameters {
+impl<S: Send + Sync> FromRequestParts<S> for QueryParams {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
@@ -72,24 +72,24 @@ impl<S: Send + Sync> FromRequestParts<S> for Parameters {
 }
 
 /// A JSON object in the body; an empty body and `null` stand for an empty one. The content type is not looked at, as in RabbitMQ.
-pub(crate) struct Body(pub(crate) Map<String, Value>);
+pub(crate) struct JsonBody(pub(crate) Map<String, Value>);
 
-impl<S: Send + Sync> FromRequest<S> for Body {
+impl<S: Send + Sync> FromRequest<S> for JsonBody {
     type Rejection = Error;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Error> {
-        let given = Self::parse(&bytes(request, state).await?)?;
-        Ok(given.unwrap_or_else(|| Self(Map::new())))
+        let parsed = Self::parse(&read_body(request, state).await?)?;
+        Ok(parsed.unwrap_or_else(|| Self(Map::new())))
     }
 }
 
-async fn bytes<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Error> {
+async fn read_body<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Error> {
     let read = Bytes::from_request(request, state).await;
-    read.map_err(|rejection| unread(rejection.status(), rejection.body_text()))
+    read.map_err(|rejection| body_read_error(rejection.status(), rejection.body_text()))
 }
 
 /// Why a body could not be read.
-fn unread(status: StatusCode, reason: String) -> Error {
+fn body_read_error(status: StatusCode, reason: String) -> Error {
     match status {
         StatusCode::PAYLOAD_TOO_LARGE => Error::new(
             StatusCode::PAYLOAD_TOO_LARGE,
@@ -101,7 +101,7 @@ fn unread(status: StatusCode, reason: String) -> Error {
 }
 
 /// A JSON object that is the body, or a file of a form: `curl -F file=@definitions.json`.
-pub(crate) struct Upload(pub(crate) Body);
+pub(crate) struct Upload(pub(crate) JsonBody);
 
 /// The name of the form field that has the file.
 const FILE: &str = "file";
@@ -111,15 +111,16 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Error> {
         let kind = request.headers().get(header::CONTENT_TYPE);
-        let is_form = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"multipart/form-data"));
-        if !is_form {
-            return Self::parse(&bytes(request, state).await?);
+        let is_multipart =
+            kind.is_some_and(|kind| kind.as_bytes().starts_with(b"multipart/form-data"));
+        if !is_multipart {
+            return Self::parse(&read_body(request, state).await?);
         }
-        let mut form = Multipart::from_request(request, state)
+        let mut multipart = Multipart::from_request(request, state)
             .await
             .map_err(|rejection| Error::bad_request(rejection.body_text()))?;
-        let bad = |error: MultipartError| unread(error.status(), error.body_text());
-        while let Some(field) = form.next_field().await.map_err(bad)? {
+        let bad = |error: MultipartError| body_read_error(error.status(), error.body_text());
+        while let Some(field) = multipart.next_field().await.map_err(bad)? {
             if field.name() == Some(FILE) {
                 let bytes = field.bytes().await.map_err(bad)?;
                 return Self::parse(&bytes);
@@ -134,12 +135,12 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
 impl Upload {
     /// An empty file is what a failed export leaves behind, so it is refused.
     fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let given = Body::parse(bytes)?.map(Self);
-        given.ok_or_else(|| Error::bad_request("not_json: the file or body is empty"))
+        let parsed = JsonBody::parse(bytes)?.map(Self);
+        parsed.ok_or_else(|| Error::bad_request("not_json: the file or body is empty"))
     }
 }
 
-impl Body {
+impl JsonBody {
     /// Reads a JSON object as people save it: with a byte-order mark, too, or in UTF-16, as
     /// PowerShell writes what it is given. None if nothing is given.
     fn parse(bytes: &[u8]) -> Result<Option<Self>, Error> {
@@ -161,13 +162,13 @@ impl Body {
     }
 
     /// A text that must be there.
-    pub(crate) fn text(&self, key: &str) -> Result<&str, Error> {
-        self.optional_text(key)?
+    pub(crate) fn required_str(&self, key: &str) -> Result<&str, Error> {
+        self.optional_str(key)?
             .ok_or_else(|| Error::bad_request(format!("key_missing: {key}")))
     }
 
     /// A text that may be left out.
-    pub(crate) fn optional_text(&self, key: &str) -> Result<Option<&str>, Error> {
+    pub(crate) fn optional_str(&self, key: &str) -> Result<Option<&str>, Error> {
         match self.0.get(key) {
             None | Some(Value::Null) => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),

@@ -1,8 +1,8 @@
 //! Global parameters: JSON under a name, kept for whoever asks. Only `cluster_name` has an effect here.
 
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::{Shared, change, check_name, listing, put_status};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::{NodeState, check_name, listing, propose_change, put_status};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -10,20 +10,20 @@ use serde_json::{Value, json};
 use warren_model::Command;
 use warren_node::Node;
 
-pub(crate) fn described((name, value): (&str, &str)) -> Value {
+pub(crate) fn global_parameter_json((name, value): (&str, &str)) -> Value {
     // It was made from JSON.
     let value: Value = serde_json::from_str(value).unwrap_or_default();
     json!({"name": name, "value": value})
 }
 
 /// Name and JSON of the parameter that a body describes.
-pub(crate) fn read(body: &Body) -> Result<(String, String), Error> {
-    let name = body.text("name")?;
+pub(crate) fn parse_global_parameter(body: &JsonBody) -> Result<(String, String), Error> {
+    let name = body.required_str("name")?;
     check_name("name of the parameter", name)?;
-    Ok((name.to_owned(), value(body)?))
+    Ok((name.to_owned(), serialized_value(body)?))
 }
 
-fn value(body: &Body) -> Result<String, Error> {
+fn serialized_value(body: &JsonBody) -> Result<String, Error> {
     let value = body.0.get("value");
     value
         .map(Value::to_string)
@@ -31,52 +31,59 @@ fn value(body: &Body) -> Result<String, Error> {
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
-    parameters: Parameters,
+    State(node): NodeState,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(&node, &parameters, |table| {
-        Ok(table.global_parameters().map(described).collect())
+    listing::list_from_table(&node, &parameters, |table| {
+        Ok(table
+            .global_parameters()
+            .map(global_parameter_json)
+            .collect())
     })
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Names(name): Names<String>,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
     let table = node.metadata().table().read();
-    let found = table.global_parameters().find(|(known, _)| *known == name);
+    let found = table
+        .global_parameters()
+        .find(|(candidate, _)| *candidate == name);
     found
-        .map(|parameter| Json(described(parameter)))
-        .ok_or_else(|| none(&name))
+        .map(|parameter| Json(global_parameter_json(parameter)))
+        .ok_or_else(|| global_parameter_not_found(&name))
 }
 
-fn is_known(node: &Node, name: &str) -> bool {
+fn parameter_exists(node: &Node, name: &str) -> bool {
     let table = node.metadata().table().read();
-    table.global_parameters().any(|(known, _)| known == name)
+    table
+        .global_parameters()
+        .any(|(candidate, _)| candidate == name)
 }
 
 pub(crate) async fn put(
-    State(node): Shared,
-    Names(name): Names<String>,
-    body: Body,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+    body: JsonBody,
 ) -> Result<StatusCode, Error> {
     check_name("name of the parameter", &name)?;
-    let (known, value) = (is_known(&node, &name), value(&body)?);
-    change(&node, Command::PutGlobalParameter { name, value }).await?;
-    Ok(put_status(known))
+    let (existed, value) = (parameter_exists(&node, &name), serialized_value(&body)?);
+    propose_change(&node, Command::PutGlobalParameter { name, value }).await?;
+    Ok(put_status(existed))
 }
 
 pub(crate) async fn delete(
-    State(node): Shared,
-    Names(name): Names<String>,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, Error> {
-    if !is_known(&node, &name) {
-        return Err(none(&name));
+    if !parameter_exists(&node, &name) {
+        return Err(global_parameter_not_found(&name));
     }
-    change(&node, Command::DeleteGlobalParameter { name }).await?;
+    propose_change(&node, Command::DeleteGlobalParameter { name }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn none(name: &str) -> Error {
+fn global_parameter_not_found(name: &str) -> Error {
     Error::not_found(format!("no global parameter '{name}'"))
 }

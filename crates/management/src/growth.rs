@@ -1,6 +1,6 @@
 //! How fast queues grow and shrink: RabbitMQ's `messages_details` and its two companions.
 //!
-//! A rate compares the lengths with those that this node told before, at least [`PERIOD`] ago once
+//! A rate compares the lengths with those that this node told before, at least [`SAMPLE_PERIOD`] ago once
 //! it has been asked for that long. So it holds however messages leave, and nothing is sampled
 //! while nobody looks; the first look says 0. Cost: about 100 bytes an object that was looked at.
 
@@ -13,19 +13,19 @@ use tokio::time::Instant;
 use warren_model::QueueId;
 
 /// The fields of all messages, of ready ones and of unacknowledged ones.
-pub(crate) const FIELDS: [&str; 3] = [
+pub(crate) const RATE_FIELDS: [&str; 3] = [
     "messages_details",
     "messages_ready_details",
     "messages_unacknowledged_details",
 ];
 /// Between two samples that are kept.
-const PERIOD: Duration = Duration::from_secs(5);
+const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
 /// Samples of this age are forgotten, those of deleted objects among them.
-const KEPT: Duration = Duration::from_secs(600);
+const SAMPLE_RETENTION: Duration = Duration::from_secs(600);
 
 /// Something that holds messages.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Object {
+pub(crate) enum RateScope {
     Queue(QueueId),
     Vhost(String),
     /// All queues that the user of this name sees.
@@ -34,56 +34,59 @@ pub(crate) enum Object {
 
 /// Messages a second; negative while they get fewer.
 #[derive(Serialize)]
-pub(crate) struct Details {
+pub(crate) struct RateDetails {
     rate: f64,
 }
 
 /// The lengths that this node has told lately.
 #[derive(Clone, Default)]
-pub(crate) struct Growth(Arc<Mutex<Samples>>);
+pub(crate) struct GrowthTracker(Arc<Mutex<LengthSamples>>);
 
 #[derive(Default)]
-struct Samples {
+struct LengthSamples {
     /// The earlier sample and the later one.
-    objects: BTreeMap<Object, [Sample; 2]>,
-    swept: Option<Instant>,
+    objects: BTreeMap<RateScope, [LengthSample; 2]>,
+    last_sweep: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
-struct Sample {
+struct LengthSample {
     at: Instant,
     lengths: [u64; 2],
 }
 
-impl Growth {
-    /// Notes how many messages were ready and unacknowledged at a time, and gives the [`FIELDS`].
-    pub(crate) fn details(
+impl GrowthTracker {
+    /// Notes how many messages were ready and unacknowledged at a time, and gives the [`RATE_FIELDS`].
+    pub(crate) fn record_and_compute_rates(
         &self,
-        object: Object,
+        scope: RateScope,
         lengths: [u64; 2],
         at: Instant,
-    ) -> impl Iterator<Item = (&'static str, Details)> + use<> {
-        let earlier = self.0.lock().note(object, Sample { at, lengths });
+    ) -> impl Iterator<Item = (&'static str, RateDetails)> + use<> {
+        let earlier = self.0.lock().record(scope, LengthSample { at, lengths });
         // Two looks in quick succession must not make a flood of one message.
-        let seconds = (at - earlier.at).max(PERIOD).as_secs_f64();
+        let seconds = (at - earlier.at).max(SAMPLE_PERIOD).as_secs_f64();
         let [ready, unacked] =
             [0, 1].map(|kind| (lengths[kind] as f64 - earlier.lengths[kind] as f64) / seconds);
-        FIELDS
+        RATE_FIELDS
             .into_iter()
-            .zip([ready + unacked, ready, unacked].map(|rate| Details { rate }))
+            .zip([ready + unacked, ready, unacked].map(|rate| RateDetails { rate }))
     }
 }
 
-impl Samples {
+impl LengthSamples {
     /// Gives the sample to compare with.
-    fn note(&mut self, object: Object, now: Sample) -> Sample {
-        if self.swept.is_none_or(|swept| now.at - swept >= KEPT) {
+    fn record(&mut self, scope: RateScope, now: LengthSample) -> LengthSample {
+        if self
+            .last_sweep
+            .is_none_or(|swept| now.at - swept >= SAMPLE_RETENTION)
+        {
             self.objects
-                .retain(|_, [_, later]| now.at - later.at < KEPT);
-            self.swept = Some(now.at);
+                .retain(|_, [_, later]| now.at - later.at < SAMPLE_RETENTION);
+            self.last_sweep = Some(now.at);
         }
-        let [earlier, later] = self.objects.entry(object).or_insert([now; 2]);
-        if now.at - later.at >= PERIOD {
+        let [earlier, later] = self.objects.entry(scope).or_insert([now; 2]);
+        if now.at - later.at >= SAMPLE_PERIOD {
             *earlier = std::mem::replace(later, now);
         }
         *earlier
@@ -95,11 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_follow_the_lengths_and_old_samples_are_forgotten() {
-        let (growth, start) = (Growth::default(), Instant::now());
+    fn rates_track_lengths_and_old_samples_expire() {
+        let (growth, start) = (GrowthTracker::default(), Instant::now());
         let rates = |queue, lengths, second| -> Vec<f64> {
             let at = start + Duration::from_secs(second);
-            let details = growth.details(Object::Queue(QueueId(queue)), lengths, at);
+            let details =
+                growth.record_and_compute_rates(RateScope::Queue(QueueId(queue)), lengths, at);
             details.map(|(_, details)| details.rate).collect()
         };
         assert_eq!(rates(1, [100, 0], 0), [0.0; 3]);

@@ -5,7 +5,7 @@
 //! command and answers JSON. Bodies and errors have RabbitMQ's form (`{"error": …, "reason": …}`),
 //! so that its tools can read them. Invariants: nothing but the page is answered that has no right
 //! in the table of operations; a definition is read only from a table that shows everything that
-//! was answered before (else 503); the table is locked for at most [`CHUNK`] items at a time; every
+//! was answered before (else 503); the table is locked for at most [`CHUNK_SIZE`] items at a time; every
 //! request ends within a deadline from its login; a publish, get or purge takes the permissions of AMQP.
 //! Departs from RabbitMQ: counts and rates are asked of the queues' owners when listed. Whichever
 //! node is asked answers for the cluster; nodes that do not answer in time are left out.
@@ -71,46 +71,48 @@ use axum::http::StatusCode;
 use error::Error;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::{Command, Outcome};
+use warren_model::{Command, CommandOutcome};
 use warren_node::Node;
 
 /// Queues or bindings, of which there may be a million, that are read under one lock of the routing table: applying an entry waits for it, and with that heartbeats do.
-const CHUNK: usize = 512;
+const CHUNK_SIZE: usize = 512;
 /// How long other nodes may take to answer.
-const PEERS_DEADLINE: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change may take.
-const CHANGE_DEADLINE: Duration = Duration::from_secs(5);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// RabbitMQ's limit of names.
 const NAME_BYTES_MAX: usize = 255;
 
 /// The state that handlers share.
-type Shared = axum::extract::State<Arc<Node>>;
+type NodeState = axum::extract::State<Arc<Node>>;
 
 /// Makes a change for whoever asks in this request; a refusal is an error.
-async fn change(node: &Node, command: Command) -> Result<Outcome, Error> {
-    let proposed = node.propose_for(&access::who, command, CHANGE_DEADLINE);
+async fn propose_change(node: &Node, command: Command) -> Result<CommandOutcome, Error> {
+    let proposed = node.propose_for(&access::current_actor, command, CHANGE_TIMEOUT);
     match proposed.await {
         Ok(proposed) => match proposed.outcome {
-            Outcome::Refused(refusal) => Err(refusal.into()),
-            outcome @ (Outcome::Done | Outcome::Queue { .. } | Outcome::Retry) => Ok(outcome),
+            CommandOutcome::Refused(refusal) => Err(refusal.into()),
+            outcome @ (CommandOutcome::Done
+            | CommandOutcome::Queue { .. }
+            | CommandOutcome::Retry) => Ok(outcome),
         },
         Err(error) => Err(Error::unavailable(error.to_string())),
     }
 }
 
 /// Changes exchanges, queues or bindings for a user: what its permissions allow, as over AMQP.
-async fn change_for(
+async fn propose_if_permitted(
     node: &Arc<Node>,
     access: &access::Access,
     command: Command,
-) -> Result<Outcome, Error> {
+) -> Result<CommandOutcome, Error> {
     node.access().check_change(&access.name, &command)?;
-    change(node, command).await
+    propose_change(node, command).await
 }
 
 /// The status of a put, by whether its object existed.
-fn put_status(known: bool) -> StatusCode {
-    if known {
+fn put_status(existed: bool) -> StatusCode {
+    if existed {
         StatusCode::NO_CONTENT
     } else {
         StatusCode::CREATED
@@ -118,17 +120,17 @@ fn put_status(known: bool) -> StatusCode {
 }
 
 /// Refuses names that AMQP cannot carry.
-fn check_name(what: &str, name: &str) -> Result<(), Error> {
+fn check_name(label: &str, name: &str) -> Result<(), Error> {
     if name.len() <= NAME_BYTES_MAX {
         return Ok(());
     }
     Err(Error::bad_request(format!(
-        "the {what} has {} bytes; at most {NAME_BYTES_MAX} are possible",
+        "the {label} has {} bytes; at most {NAME_BYTES_MAX} are possible",
         name.len()
     )))
 }
 
 /// The name of an exchange in a path or parameter: `amq.default` stands for the default exchange, whose name is empty.
-fn exchange_name(given: &str) -> &str {
-    if given == "amq.default" { "" } else { given }
+fn exchange_name(name: &str) -> &str {
+    if name == "amq.default" { "" } else { name }
 }

@@ -4,8 +4,8 @@
 
 use crate::access::Access;
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::{Shared, change, listing};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::{NodeState, listing, propose_change};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -20,16 +20,16 @@ pub(crate) const COMPONENT: &str = "vhost-limits";
 /// The name of that parameter.
 const PARAMETER: &str = "limits";
 
-const OF_VHOSTS: [(&str, VhostLimit); 2] = [
+const VHOST_LIMITS: [(&str, VhostLimit); 2] = [
     ("max-connections", VhostLimit::MaxConnections),
     ("max-queues", VhostLimit::MaxQueues),
 ];
-const OF_USERS: [(&str, UserLimit); 2] = [
+const USER_LIMITS: [(&str, UserLimit); 2] = [
     ("max-connections", UserLimit::MaxConnections),
     ("max-channels", UserLimit::MaxChannels),
 ];
 
-fn shown<L: Copy + Ord>(names: &[(&str, L)], limits: &Limits<L>) -> Value {
+fn limits_json<L: Copy + Ord>(names: &[(&str, L)], limits: &Limits<L>) -> Value {
     let named = names.iter().filter_map(|(name, limit)| {
         let value = limits.get(limit)?;
         Some(((*name).to_owned(), Value::from(*value)))
@@ -38,9 +38,9 @@ fn shown<L: Copy + Ord>(names: &[(&str, L)], limits: &Limits<L>) -> Value {
 }
 
 /// A user's limits in a row; an empty object if it has none.
-pub(crate) fn of_user(table: &Table, user: &str) -> Value {
+pub(crate) fn user_limits_json(table: &Table, user: &str) -> Value {
     let limits = table.user_limits(user);
-    limits.map_or_else(|| json!({}), |limits| shown(&OF_USERS, limits))
+    limits.map_or_else(|| json!({}), |limits| limits_json(&USER_LIMITS, limits))
 }
 
 /// A virtual host's limits as RabbitMQ exports them, if it has any.
@@ -50,12 +50,12 @@ pub(crate) fn as_parameter(table: &Table, vhost: &str) -> Option<Value> {
         "vhost": vhost,
         "component": COMPONENT,
         "name": PARAMETER,
-        "value": shown(&OF_VHOSTS, limits),
+        "value": limits_json(&VHOST_LIMITS, limits),
     }))
 }
 
-fn known<L: Copy>(names: &[(&str, L)], name: &str) -> Result<L, Error> {
-    let found = names.iter().find(|(known, _)| *known == name);
+fn parse_limit_name<L: Copy>(names: &[(&str, L)], name: &str) -> Result<L, Error> {
+    let found = names.iter().find(|(candidate, _)| *candidate == name);
     found.map(|(_, limit)| *limit).ok_or_else(|| {
         let all: Vec<&str> = names.iter().map(|(name, _)| *name).collect();
         Error::bad_request(format!(
@@ -65,7 +65,7 @@ fn known<L: Copy>(names: &[(&str, L)], name: &str) -> Result<L, Error> {
     })
 }
 
-fn whole(name: &str, value: &Value) -> Result<i64, Error> {
+fn parse_integer(name: &str, value: &Value) -> Result<i64, Error> {
     value
         .as_i64()
         .ok_or_else(|| Error::bad_request(format!("{name} must be a whole number, not {value}")))
@@ -73,18 +73,18 @@ fn whole(name: &str, value: &Value) -> Result<i64, Error> {
 
 /// The object that limits are, or the list of pairs that `rabbitmqctl export_definitions` makes of
 /// it; PHP makes a list of an empty one, too.
-fn object(value: &Value) -> Result<Map<String, Value>, Error> {
+fn parse_limits_object(value: &Value) -> Result<Map<String, Value>, Error> {
     let fields = match value {
         Value::Object(fields) => Some(fields.clone()),
         Value::Null => Some(Map::new()),
-        Value::Array(pairs) => pairs.iter().map(pair).collect(),
+        Value::Array(pairs) => pairs.iter().map(parse_pair).collect(),
         Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
     };
     fields.ok_or_else(|| Error::bad_request(format!("limits must be an object, not {value}")))
 }
 
 /// `["max-queues", 10]`.
-pub(crate) fn pair(value: &Value) -> Option<(String, Value)> {
+pub(crate) fn parse_pair(value: &Value) -> Option<(String, Value)> {
     match value.as_array()?.as_slice() {
         [Value::String(name), value] => Some((name.clone(), value.clone())),
         _ => None,
@@ -92,22 +92,22 @@ pub(crate) fn pair(value: &Value) -> Option<(String, Value)> {
 }
 
 /// Sets what a virtual host's row or parameter names.
-pub(crate) fn read_vhost(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
+pub(crate) fn parse_vhost_limits(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
     let set = |(name, value): (&String, &Value)| {
         Ok(Command::SetVhostLimit {
             vhost: vhost.to_owned(),
-            limit: known(&OF_VHOSTS, name)?,
-            value: Some(whole(name, value)?),
+            limit: parse_limit_name(&VHOST_LIMITS, name)?,
+            value: Some(parse_integer(name, value)?),
         })
     };
-    object(value)?.iter().map(set).collect()
+    parse_limits_object(value)?.iter().map(set).collect()
 }
 
 /// Sets what a parameter names, and takes away what it does not.
-pub(crate) fn read_parameter(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
-    let mut all = read_vhost(vhost, value)?;
-    let named = object(value)?;
-    let others = OF_VHOSTS
+pub(crate) fn parse_limits_parameter(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
+    let mut all = parse_vhost_limits(vhost, value)?;
+    let named = parse_limits_object(value)?;
+    let others = VHOST_LIMITS
         .iter()
         .filter(|(name, _)| !named.contains_key(*name));
     all.extend(others.map(|(_, limit)| Command::SetVhostLimit {
@@ -119,135 +119,137 @@ pub(crate) fn read_parameter(vhost: &str, value: &Value) -> Result<Vec<Command>,
 }
 
 /// Sets what a user's row names.
-pub(crate) fn read_user(user: &str, value: &Value) -> Result<Vec<Command>, Error> {
+pub(crate) fn parse_user_limits(user: &str, value: &Value) -> Result<Vec<Command>, Error> {
     let set = |(name, value): (&String, &Value)| {
         Ok(Command::SetUserLimit {
             user: user.to_owned(),
-            limit: known(&OF_USERS, name)?,
-            value: Some(whole(name, value)?),
+            limit: parse_limit_name(&USER_LIMITS, name)?,
+            value: Some(parse_integer(name, value)?),
         })
     };
-    object(value)?.iter().map(set).collect()
+    parse_limits_object(value)?.iter().map(set).collect()
 }
 
-fn value(name: &str, body: &Body) -> Result<i64, Error> {
+fn limit_from_body(name: &str, body: &JsonBody) -> Result<i64, Error> {
     match body.0.get("value") {
-        Some(value) => whole(name, value),
+        Some(value) => parse_integer(name, value),
         None => Err(Error::bad_request("key_missing: value")),
     }
 }
 
-pub(crate) async fn of_vhosts(
-    State(node): Shared,
+pub(crate) async fn list_vhost_limits(
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(&node, &parameters, |table| {
-        let known = access.known_vhosts(table);
+    listing::list_from_table(&node, &parameters, |table| {
+        let visible = access.visible_vhosts(table);
         let all = table.all_vhost_limits();
-        let all = all.filter(|(vhost, _)| known.iter().any(|known| known == vhost));
-        let row = |(vhost, limits)| json!({"vhost": vhost, "value": shown(&OF_VHOSTS, limits)});
+        let all = all.filter(|(vhost, _)| visible.iter().any(|name| name == vhost));
+        let row =
+            |(vhost, limits)| json!({"vhost": vhost, "value": limits_json(&VHOST_LIMITS, limits)});
         Ok(all.map(row).collect())
     })
 }
 
-pub(crate) async fn of_vhost(
-    State(node): Shared,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+pub(crate) async fn get_vhost_limits(
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(&node, &parameters, |table| {
+    listing::list_from_table(&node, &parameters, |table| {
         let limits = table.vhost_limits(&vhost);
-        let row = |limits| json!({"vhost": vhost, "value": shown(&OF_VHOSTS, limits)});
+        let row = |limits| json!({"vhost": vhost, "value": limits_json(&VHOST_LIMITS, limits)});
         Ok(limits.into_iter().map(row).collect())
     })
 }
 
-pub(crate) async fn of_users(
-    State(node): Shared,
-    parameters: Parameters,
+pub(crate) async fn list_user_limits(
+    State(node): NodeState,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(&node, &parameters, |table| {
-        let row = |(user, limits)| json!({"user": user, "value": shown(&OF_USERS, limits)});
+    listing::list_from_table(&node, &parameters, |table| {
+        let row =
+            |(user, limits)| json!({"user": user, "value": limits_json(&USER_LIMITS, limits)});
         Ok(table.all_user_limits().map(row).collect())
     })
 }
 
-pub(crate) async fn of_one_user(
-    State(node): Shared,
-    Names(user): Names<String>,
-    parameters: Parameters,
+pub(crate) async fn get_user_limits(
+    State(node): NodeState,
+    PathParams(user): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(&node, &parameters, |table| {
+    listing::list_from_table(&node, &parameters, |table| {
         if table.user(&user).is_none() {
             return Err(no_user(&user));
         }
         let limits = table.user_limits(&user);
-        let row = |limits| json!({"user": user, "value": shown(&OF_USERS, limits)});
+        let row = |limits| json!({"user": user, "value": limits_json(&USER_LIMITS, limits)});
         Ok(limits.into_iter().map(row).collect())
     })
 }
 
-fn must_exist(node: &Node, vhost: &str) -> Result<(), Error> {
+fn check_vhost_exists(node: &Node, vhost: &str) -> Result<(), Error> {
     let exists = node.metadata().table().read().vhost_exists(vhost);
     exists.then_some(()).ok_or_else(|| Error::no_vhost(vhost))
 }
 
 pub(crate) async fn put_vhost(
-    State(node): Shared,
-    Names((vhost, name)): Names<(String, String)>,
-    body: Body,
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
 ) -> Result<StatusCode, Error> {
-    must_exist(&node, &vhost)?;
+    check_vhost_exists(&node, &vhost)?;
     let set = Command::SetVhostLimit {
         vhost,
-        limit: known(&OF_VHOSTS, &name)?,
-        value: Some(value(&name, &body)?),
+        limit: parse_limit_name(&VHOST_LIMITS, &name)?,
+        value: Some(limit_from_body(&name, &body)?),
     };
-    change(&node, set).await?;
+    propose_change(&node, set).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 pub(crate) async fn put_user(
-    State(node): Shared,
-    Names((user, name)): Names<(String, String)>,
-    body: Body,
+    State(node): NodeState,
+    PathParams((user, name)): PathParams<(String, String)>,
+    body: JsonBody,
 ) -> Result<StatusCode, Error> {
     let set = Command::SetUserLimit {
         user,
-        limit: known(&OF_USERS, &name)?,
-        value: Some(value(&name, &body)?),
+        limit: parse_limit_name(&USER_LIMITS, &name)?,
+        value: Some(limit_from_body(&name, &body)?),
     };
-    change(&node, set).await?;
+    propose_change(&node, set).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Takes a limit away. One that is not set is fine, as in RabbitMQ.
 pub(crate) async fn delete_vhost(
-    State(node): Shared,
-    Names((vhost, name)): Names<(String, String)>,
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
-    must_exist(&node, &vhost)?;
+    check_vhost_exists(&node, &vhost)?;
     let clear = Command::SetVhostLimit {
         vhost,
-        limit: known(&OF_VHOSTS, &name)?,
+        limit: parse_limit_name(&VHOST_LIMITS, &name)?,
         value: None,
     };
-    change(&node, clear).await?;
+    propose_change(&node, clear).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// The same of a user.
 pub(crate) async fn delete_user(
-    State(node): Shared,
-    Names((user, name)): Names<(String, String)>,
+    State(node): NodeState,
+    PathParams((user, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     let clear = Command::SetUserLimit {
         user,
-        limit: known(&OF_USERS, &name)?,
+        limit: parse_limit_name(&USER_LIMITS, &name)?,
         value: None,
     };
-    change(&node, clear).await?;
+    propose_change(&node, clear).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -260,23 +262,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_parameter_says_all_limits_and_a_row_some() {
+    fn limits_parameter_replaces_all_limits_but_vhost_entry_merges() {
         let set = |limit, value| Command::SetVhostLimit {
             vhost: "v".into(),
             limit,
             value,
         };
-        let given = json!({"max-queues": 5});
+        let input = json!({"max-queues": 5});
         let max_queues = set(VhostLimit::MaxQueues, Some(5));
         assert_eq!(
-            read_vhost("v", &given).unwrap(),
+            parse_vhost_limits("v", &input).unwrap(),
             std::slice::from_ref(&max_queues)
         );
         assert_eq!(
-            read_parameter("v", &given).unwrap(),
+            parse_limits_parameter("v", &input).unwrap(),
             [max_queues, set(VhostLimit::MaxConnections, None)]
         );
-        assert!(read_vhost("v", &json!([])).unwrap().is_empty());
+        assert!(parse_vhost_limits("v", &json!([])).unwrap().is_empty());
         for bad in [
             json!({"max-queues": "5"}),
             json!({"max-queues": 1.5}),
@@ -284,8 +286,8 @@ mod tests {
             json!([1]),
             json!(1),
         ] {
-            assert!(read_vhost("v", &bad).is_err(), "{bad}");
+            assert!(parse_vhost_limits("v", &bad).is_err(), "{bad}");
         }
-        assert!(read_user("u", &json!({"max-queues": 1})).is_err());
+        assert!(parse_user_limits("u", &json!({"max-queues": 1})).is_err());
     }
 }

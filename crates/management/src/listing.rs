@@ -6,10 +6,13 @@
 
 mod rows;
 
-pub(crate) use rows::{Fields, Gone, Pieces, Rows, Text, aside, json, streamed};
+pub(crate) use rows::{
+    ChunkSender, ClientDisconnected, FieldSink, JsonWriter, RowSource, raw_json_response,
+    run_blocking, streamed_response,
+};
 
 use crate::error::Error;
-use crate::extract::Parameters;
+use crate::extract::QueryParams;
 use axum::Json;
 use axum::http::StatusCode;
 use serde_json::{Value, json};
@@ -41,26 +44,26 @@ struct Page {
 }
 
 /// Answers a list whose rows are read from the table in one go.
-pub(crate) fn of_table(
+pub(crate) fn list_from_table(
     node: &Node,
-    parameters: &Parameters,
+    parameters: &QueryParams,
     rows: impl FnOnce(&Table) -> Result<Vec<Value>, Error>,
 ) -> Result<Json<Value>, Error> {
     let listing = Listing::new(parameters)?;
     let rows = rows(&node.metadata().table().read())?;
-    listing.of_rows(rows).map(Json)
+    listing.apply(rows).map(Json)
 }
 
 /// Items chosen from a list, with the numbers that go along.
 #[derive(Debug)]
-pub(crate) struct Chosen<T> {
+pub(crate) struct Selection<T> {
     pub(crate) items: Vec<T>,
     total: usize,
     filtered: usize,
 }
 
 impl Listing {
-    pub(crate) fn new(parameters: &Parameters) -> Result<Self, Error> {
+    pub(crate) fn new(parameters: &QueryParams) -> Result<Self, Error> {
         let names = |key| {
             parameters
                 .get(key)
@@ -93,7 +96,7 @@ impl Listing {
         if !self.sort.is_empty() {
             rows.sort_by(|a, b| {
                 self.sort.iter().fold(Ordering::Equal, |order, key| {
-                    order.then_with(|| compare(field(a, key), field(b, key)))
+                    order.then_with(|| compare(field_at_path(a, key), field_at_path(b, key)))
                 })
             });
         }
@@ -103,13 +106,13 @@ impl Listing {
     }
 
     /// Whether a name is one of those that are asked for.
-    pub(crate) fn fits(&self, name: &str) -> bool {
+    pub(crate) fn matches_name(&self, name: &str) -> bool {
         let filter = self.page.as_ref().and_then(|page| page.filter.as_ref());
         filter.is_none_or(|filter| filter.is_match(name))
     }
 
     /// Which of so many items are shown.
-    fn places(&self, len: usize) -> Result<Range<usize>, Error> {
+    fn page_range(&self, len: usize) -> Result<Range<usize>, Error> {
         let Some(page) = &self.page else {
             return Ok(0..len);
         };
@@ -129,45 +132,46 @@ impl Listing {
     }
 
     /// Leaves the items of the page.
-    fn page<T>(&self, mut chosen: Chosen<T>) -> Result<Chosen<T>, Error> {
-        let places = self.places(chosen.items.len())?;
-        chosen.items.truncate(places.end);
-        chosen.items.drain(..places.start);
-        Ok(chosen)
+    fn paginate<T>(&self, mut selection: Selection<T>) -> Result<Selection<T>, Error> {
+        let range = self.page_range(selection.items.len())?;
+        selection.items.truncate(range.end);
+        selection.items.drain(..range.start);
+        Ok(selection)
     }
 
-    fn answer(&self, rows: Chosen<Value>) -> Value {
-        let numbers = self
+    fn to_json(&self, rows: Selection<Value>) -> Value {
+        let counts = self
             .page
             .as_ref()
-            .map(|page| page.numbers(&rows, rows.items.len()));
-        let items = rows.items.into_iter().map(|row| self.narrowed(row));
+            .map(|page| page.counts_json(&rows, rows.items.len()));
+        let items = rows.items.into_iter().map(|row| self.select_columns(row));
         let items = Value::Array(items.collect());
-        match numbers {
-            Some(mut answer) => {
-                answer["items"] = items;
-                answer
+        match counts {
+            Some(mut response) => {
+                response["items"] = items;
+                response
             }
             None => items,
         }
     }
 
     /// For lists whose rows are all made anyway.
-    pub(crate) fn of_rows(&self, rows: Vec<Value>) -> Result<Value, Error> {
-        let mut chosen = Chosen::default();
+    pub(crate) fn apply(&self, rows: Vec<Value>) -> Result<Value, Error> {
+        let mut selection = Selection::default();
         for row in rows {
             let name = row.get("name").and_then(Value::as_str);
             // People know a connection by the name that its client gave it.
-            let given = row.get("user_provided_name").and_then(Value::as_str);
-            let fits = self.fits(name.unwrap_or_default()) || given.is_some_and(|n| self.fits(n));
-            chosen.add(row, fits);
+            let client_name = row.get("user_provided_name").and_then(Value::as_str);
+            let is_match = self.matches_name(name.unwrap_or_default())
+                || client_name.is_some_and(|n| self.matches_name(n));
+            selection.add(row, is_match);
         }
-        self.sort(&mut chosen.items);
-        Ok(self.answer(self.page(chosen)?))
+        self.sort(&mut selection.items);
+        Ok(self.to_json(self.paginate(selection)?))
     }
 
     /// Leaves the fields that are asked for; `a.b` stands for the field `b` within `a`.
-    pub(crate) fn narrowed(&self, row: Value) -> Value {
+    pub(crate) fn select_columns(&self, row: Value) -> Value {
         if self.columns.is_empty() {
             return row;
         }
@@ -175,17 +179,17 @@ impl Listing {
             .columns
             .iter()
             .map(|column| column.split('.').collect());
-        narrowed(row, &paths.collect::<Vec<Vec<&str>>>())
+        select_paths(row, &paths.collect::<Vec<Vec<&str>>>())
     }
 }
 
 /// The parts of a value that are on one of the paths. A value without fields is on none that goes
 /// on.
-fn narrowed(value: Value, paths: &[Vec<&str>]) -> Value {
+fn select_paths(value: Value, paths: &[Vec<&str>]) -> Value {
     let Value::Object(fields) = value else {
         return value;
     };
-    let chosen = fields.into_iter().filter_map(|(name, value)| {
+    let selected = fields.into_iter().filter_map(|(name, value)| {
         let mut deeper = Vec::new();
         for path in paths {
             match path.split_first() {
@@ -197,12 +201,12 @@ fn narrowed(value: Value, paths: &[Vec<&str>]) -> Value {
         if deeper.is_empty() || !value.is_object() {
             return None;
         }
-        Some((name, narrowed(value, &deeper)))
+        Some((name, select_paths(value, &deeper)))
     });
-    Value::Object(chosen.collect())
+    Value::Object(selected.collect())
 }
 
-impl<T> Default for Chosen<T> {
+impl<T> Default for Selection<T> {
     fn default() -> Self {
         Self {
             items: Vec::new(),
@@ -212,11 +216,11 @@ impl<T> Default for Chosen<T> {
     }
 }
 
-impl<T> Chosen<T> {
+impl<T> Selection<T> {
     /// Counts an item, and takes it if it fits.
-    pub(crate) fn add(&mut self, item: T, fits: bool) {
+    pub(crate) fn add(&mut self, item: T, is_match: bool) {
         self.total += 1;
-        if fits {
+        if is_match {
             self.items.push(item);
             self.filtered += 1;
         }
@@ -224,7 +228,7 @@ impl<T> Chosen<T> {
 }
 
 impl Page {
-    fn new(parameters: &Parameters) -> Result<Option<Self>, Error> {
+    fn new(parameters: &QueryParams) -> Result<Option<Self>, Error> {
         let number = |key| {
             let parse = |text: &str| {
                 text.parse::<usize>().map_err(|_| {
@@ -251,7 +255,7 @@ impl Page {
         let filter = parameters
             .get("name")
             .filter(|name| !name.is_empty())
-            .map(|name| pattern(name, parameters.is_true("use_regex")))
+            .map(|name| compile_name_filter(name, parameters.is_true("use_regex")))
             .transpose()?;
         Ok(Some(Self {
             number: page,
@@ -261,30 +265,30 @@ impl Page {
     }
 
     /// The counts that go with a page of so many rows.
-    fn numbers<T>(&self, shown: &Chosen<T>, rows: usize) -> Value {
+    fn counts_json<T>(&self, selection: &Selection<T>, rows: usize) -> Value {
         json!({
-            "filtered_count": shown.filtered,
+            "filtered_count": selection.filtered,
             "item_count": rows,
             "page": self.number,
-            "page_count": shown.filtered.div_ceil(self.size),
+            "page_count": selection.filtered.div_ceil(self.size),
             "page_size": self.size,
-            "total_count": shown.total,
+            "total_count": selection.total,
         })
     }
 }
 
 /// Fits names that contain the text or match the regular expression, in any case.
-fn pattern(text: &str, regex: bool) -> Result<Pattern, Error> {
+fn compile_name_filter(text: &str, regex: bool) -> Result<Pattern, Error> {
     let pattern = if regex {
         text.to_owned()
     } else {
         regex::escape(text)
     };
-    let built = Pattern::within(&format!("(?i){pattern}"), PATTERN_BYTES_MAX);
+    let built = Pattern::with_size_limit(&format!("(?i){pattern}"), PATTERN_BYTES_MAX);
     built.map_err(|error| Error::bad_request(format!("name is no regular expression: {error}")))
 }
 
-fn field<'a>(row: &'a Value, path: &str) -> &'a Value {
+fn field_at_path<'a>(row: &'a Value, path: &str) -> &'a Value {
     path.split('.')
         .try_fold(row, |value, key| value.get(key))
         .unwrap_or(&Value::Null)
@@ -315,7 +319,7 @@ mod tests {
     use super::*;
 
     fn listing(query: &[(&str, &str)]) -> Result<Listing, Error> {
-        Listing::new(&Parameters::of(query))
+        Listing::new(&QueryParams::from_pairs(query))
     }
 
     fn rows(names: &[&str]) -> Vec<Value> {
@@ -326,19 +330,19 @@ mod tests {
     }
 
     #[test]
-    fn without_a_page_all_are_listed() {
+    fn listing_without_page_returns_all_rows() {
         let all = rows(&["a", "bb"]);
         assert_eq!(
             listing(&[("name", "bb"), ("page_size", "1")])
                 .unwrap()
-                .of_rows(all.clone())
+                .apply(all.clone())
                 .unwrap(),
             Value::Array(all)
         );
     }
 
     #[test]
-    fn pages_carry_their_numbers() {
+    fn page_includes_pagination_counts() {
         let names: Vec<String> = (0..5)
             .map(|i| format!("q{i}"))
             .chain(["other".to_owned()])
@@ -346,13 +350,13 @@ mod tests {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let page = listing(&[("page", "3"), ("page_size", "2"), ("name", "Q")])
             .unwrap()
-            .of_rows(rows(&names))
+            .apply(rows(&names))
             .unwrap();
         let expected = json!({"filtered_count": 5, "item_count": 1, "items": rows(&["q4"]), "page": 3, "page_count": 3, "page_size": 2, "total_count": 6});
         assert_eq!(page, expected);
         let beyond = listing(&[("page", "5"), ("page_size", "2")])
             .unwrap()
-            .of_rows(rows(&names))
+            .apply(rows(&names))
             .unwrap_err();
         assert_eq!(
             beyond,
@@ -362,7 +366,7 @@ mod tests {
                 "Page out of range, page: 5 page size: 2, len: 6"
             )
         );
-        let empty = listing(&[("page", "1")]).unwrap().of_rows(vec![]).unwrap();
+        let empty = listing(&[("page", "1")]).unwrap().apply(vec![]).unwrap();
         assert_eq!(
             (&empty["page_count"], &empty["page_size"], &empty["items"]),
             (&json!(0), &json!(100), &json!([]))
@@ -370,12 +374,12 @@ mod tests {
     }
 
     #[test]
-    fn names_are_texts_unless_they_are_said_to_be_patterns() {
+    fn name_filter_is_literal_unless_use_regex_is_set() {
         let names = ["a.b", "axb", "cd"];
         let found = |query: &[(&str, &str)]| {
             listing(&[&[("page", "1")], query].concat())
                 .unwrap()
-                .of_rows(rows(&names))
+                .apply(rows(&names))
                 .unwrap()["items"]
                 .clone()
         };
@@ -388,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_pages_are_refused() {
+    fn invalid_page_parameters_are_rejected() {
         for (page, size) in [
             ("0", "1"),
             ("1", "0"),
@@ -405,14 +409,14 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_sorted_and_narrowed() {
+    fn rows_are_sorted_and_limited_to_columns() {
         let sorted = listing(&[
             ("sort", "messages"),
             ("sort_reverse", "true"),
             ("columns", "name"),
         ])
         .unwrap()
-        .of_rows(rows(&["a", "ccc", "bb"]))
+        .apply(rows(&["a", "ccc", "bb"]))
         .unwrap();
         assert_eq!(
             sorted,
@@ -421,11 +425,11 @@ mod tests {
     }
 
     #[test]
-    fn columns_reach_into_fields() {
+    fn columns_select_nested_fields() {
         let row = json!({"name": "a", "stats": {"publish": 1, "ack": 2, "rates": {"publish": 0.5}}, "state": "running"});
         let with = |columns| {
-            let asked = listing(&[("columns", columns)]).unwrap();
-            asked.narrowed(row.clone())
+            let options = listing(&[("columns", columns)]).unwrap();
+            options.select_columns(row.clone())
         };
         assert_eq!(
             with("name,stats.publish,stats.rates.publish"),

@@ -3,9 +3,9 @@
 //! A log is the process's and so are its last lines: a server writes them through [`LogWriter`], beside where its log goes; where nothing does so, there are
 //! none. Bounded in lines and bytes; what falls out is counted, so that who follows notices a gap.
 
-use crate::Shared;
+use crate::NodeState;
 use crate::error::Error;
-use crate::extract::Parameters;
+use crate::extract::QueryParams;
 use axum::Json;
 use axum::extract::State;
 use parking_lot::Mutex;
@@ -20,9 +20,9 @@ const BYTES_MAX: usize = 2 << 20;
 /// A longer line is cut.
 const LINE_BYTES_MAX: usize = 8 << 10;
 /// Lines in one answer.
-const ANSWER_MAX: usize = 1_000;
+const RESPONSE_LINES_MAX: usize = 1_000;
 
-static LINES: Mutex<Lines> = Mutex::new(Lines::new());
+static LOG_BUFFER: Mutex<LogBuffer> = Mutex::new(LogBuffer::new());
 
 /// Takes what is written, whole lines at a time, as the last lines of the process's log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,7 +31,7 @@ pub struct LogWriter;
 impl io::Write for LogWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(bytes);
-        let mut lines = LINES.lock();
+        let mut lines = LOG_BUFFER.lock();
         text.lines().for_each(|line| lines.push(line));
         Ok(bytes.len())
     }
@@ -41,17 +41,17 @@ impl io::Write for LogWriter {
     }
 }
 
-struct Lines {
-    kept: VecDeque<String>,
+struct LogBuffer {
+    lines: VecDeque<String>,
     bytes: usize,
     /// Number of the next line; the first one ever is 1.
     next: u64,
 }
 
-impl Lines {
+impl LogBuffer {
     const fn new() -> Self {
         Self {
-            kept: VecDeque::new(),
+            lines: VecDeque::new(),
             bytes: 0,
             next: 1,
         }
@@ -59,50 +59,52 @@ impl Lines {
 
     fn push(&mut self, line: &str) {
         let line = &line[..line.floor_char_boundary(LINE_BYTES_MAX)];
-        self.kept.push_back(line.to_owned());
+        self.lines.push_back(line.to_owned());
         self.bytes += line.len();
         self.next += 1;
-        while self.kept.len() > LINES_MAX || self.bytes > BYTES_MAX {
-            self.bytes -= self.kept.pop_front().map_or(0, |line| line.len());
+        while self.lines.len() > LINES_MAX || self.bytes > BYTES_MAX {
+            self.bytes -= self.lines.pop_front().map_or(0, |line| line.len());
         }
     }
 
     /// Number of the oldest line that is kept.
     fn first(&self) -> u64 {
-        self.next - self.kept.len() as u64
+        self.next - self.lines.len() as u64
     }
 
     /// Numbered lines from `since` on, the oldest first; without it, the last ones.
-    fn from(&self, since: Option<u64>, limit: usize) -> Vec<(u64, &str)> {
-        let last_ones = self.next.saturating_sub(limit as u64);
-        let from = since.unwrap_or(last_ones).max(self.first());
+    fn read_since(&self, since: Option<u64>, limit: usize) -> Vec<(u64, &str)> {
+        let tail_start = self.next.saturating_sub(limit as u64);
+        let from = since.unwrap_or(tail_start).max(self.first());
         let skipped = usize::try_from(from - self.first()).unwrap_or(usize::MAX);
-        let some = self.kept.iter().skip(skipped).take(limit);
-        (from..).zip(some.map(String::as_str)).collect()
+        let selected = self.lines.iter().skip(skipped).take(limit);
+        (from..).zip(selected.map(String::as_str)).collect()
     }
 }
 
-fn number<T: std::str::FromStr>(parameters: &Parameters, name: &str) -> Result<Option<T>, Error> {
-    let Some(given) = parameters.get(name) else {
+fn parse_number_param<T: std::str::FromStr>(
+    parameters: &QueryParams,
+    name: &str,
+) -> Result<Option<T>, Error> {
+    let Some(text) = parameters.get(name) else {
         return Ok(None);
     };
-    given
-        .parse()
+    text.parse()
         .map(Some)
-        .map_err(|_| Error::bad_request(format!("{name} must be a whole number, not '{given}'")))
+        .map_err(|_| Error::bad_request(format!("{name} must be a whole number, not '{text}'")))
 }
 
 /// `GET /api/log?since=NUMBER&limit=LINES`: lines from a number on, or the last ones; `next` is where to go on, `lost` counts lines that fell out before.
 pub(crate) async fn tail(
-    State(node): Shared,
-    parameters: Parameters,
+    State(node): NodeState,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    let since: Option<u64> = number(&parameters, "since")?;
-    let limit = number(&parameters, "limit")?
+    let since: Option<u64> = parse_number_param(&parameters, "since")?;
+    let limit = parse_number_param(&parameters, "limit")?
         .unwrap_or(100)
-        .clamp(1, ANSWER_MAX);
-    let lines = LINES.lock();
-    let found = lines.from(since, limit);
+        .clamp(1, RESPONSE_LINES_MAX);
+    let lines = LOG_BUFFER.lock();
+    let found = lines.read_since(since, limit);
     let next = found.last().map_or_else(
         || since.unwrap_or(lines.next).min(lines.next),
         |(number, _)| number + 1,
@@ -121,13 +123,17 @@ pub(crate) async fn tail(
 mod tests {
     use super::*;
 
-    fn numbers(lines: &Lines, since: Option<u64>, limit: usize) -> Vec<u64> {
-        lines.from(since, limit).iter().map(|line| line.0).collect()
+    fn numbers(lines: &LogBuffer, since: Option<u64>, limit: usize) -> Vec<u64> {
+        lines
+            .read_since(since, limit)
+            .iter()
+            .map(|line| line.0)
+            .collect()
     }
 
     #[test]
-    fn the_last_lines_are_kept_and_numbered() {
-        let mut lines = Lines::new();
+    fn buffer_keeps_and_numbers_latest_lines() {
+        let mut lines = LogBuffer::new();
         assert!(numbers(&lines, None, 5).is_empty() && numbers(&lines, Some(7), 5).is_empty());
         (0..LINES_MAX + 10).for_each(|line| lines.push(&line.to_string()));
         let last = LINES_MAX as u64 + 10;
@@ -139,7 +145,7 @@ mod tests {
             "what is left of what was asked for"
         );
         assert_eq!(
-            lines.from(Some(last), 5),
+            lines.read_since(Some(last), 5),
             [(last, &*(last - 1).to_string())]
         );
         assert!(numbers(&lines, Some(last + 1), 5).is_empty());
@@ -147,11 +153,11 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_bounded_too() {
-        let mut lines = Lines::new();
+    fn buffer_is_limited_in_bytes() {
+        let mut lines = LogBuffer::new();
         let long = "\u{fc}".repeat(LINE_BYTES_MAX);
         (0..BYTES_MAX / LINE_BYTES_MAX * 2).for_each(|_| lines.push(&long));
-        assert!(lines.bytes <= BYTES_MAX && lines.kept.len() >= BYTES_MAX / LINE_BYTES_MAX - 1);
-        assert_eq!(lines.kept.back().map(String::len), Some(LINE_BYTES_MAX));
+        assert!(lines.bytes <= BYTES_MAX && lines.lines.len() >= BYTES_MAX / LINE_BYTES_MAX - 1);
+        assert_eq!(lines.lines.back().map(String::len), Some(LINE_BYTES_MAX));
     }
 }

@@ -2,9 +2,9 @@
 //! empty list.
 
 use crate::error::Error;
-use crate::extract::Names;
-use crate::nodes::{id_of, silent};
-use crate::{PEERS_DEADLINE, Shared};
+use crate::extract::PathParams;
+use crate::nodes::{find_node_id, unresponsive_node_error};
+use crate::{NodeState, PEER_TIMEOUT};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 
 /// Logins by protocol.
 pub(crate) async fn attempts(
-    State(node): Shared,
-    Names(name): Names<String>,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
-    let id = id_of(&node, &name)?;
-    let counted = node.access().logins_at(id, PEERS_DEADLINE).await;
-    let counted = counted.ok_or_else(|| silent(&name))?;
-    let rows = counted.iter().map(|(protocol, count)| {
+    let id = find_node_id(&node, &name)?;
+    let counts = node.access().logins_at(id, PEER_TIMEOUT).await;
+    let counts = counts.ok_or_else(|| unresponsive_node_error(&name))?;
+    let rows = counts.iter().map(|(protocol, count)| {
         json!({
             "protocol": protocol,
             "auth_attempts": count.succeeded + count.failed,
@@ -31,20 +31,20 @@ pub(crate) async fn attempts(
 
 /// Logins by address and user, which are not counted.
 pub(crate) async fn attempts_by_source(
-    State(node): Shared,
-    Names(name): Names<String>,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
-    id_of(&node, &name)?;
+    find_node_id(&node, &name)?;
     Ok(Json(json!([])))
 }
 
 /// Lets the node count anew, on either path, as in RabbitMQ.
-pub(crate) async fn forget(
-    State(node): Shared,
-    Names(name): Names<String>,
+pub(crate) async fn reset(
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, Error> {
-    let id = id_of(&node, &name)?;
-    let done = node.access().forget_logins_at(id, PEERS_DEADLINE).await;
-    done.ok_or_else(|| silent(&name))?;
+    let id = find_node_id(&node, &name)?;
+    let done = node.access().reset_logins_at(id, PEER_TIMEOUT).await;
+    done.ok_or_else(|| unresponsive_node_error(&name))?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -7,9 +7,9 @@
 //! come back by itself in the same moment.
 
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::nodes::named;
-use crate::{CHANGE_DEADLINE, PEERS_DEADLINE, Shared, change};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::nodes::find_node;
+use crate::{CHANGE_TIMEOUT, NodeState, PEER_TIMEOUT, propose_change};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -22,10 +22,10 @@ use warren_node::{Node, REPLICAS};
 use warren_routing::Table;
 
 /// How often the table is looked at for nodes that have died, or lead by now.
-pub(crate) const LOOK_AFTER: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Within this a forgotten node has lost its vote, or the answer is that it has it still. Shorter than a request may take.
-const REMOVAL_DEADLINE: Duration = Duration::from_secs(12);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A node's share of the cluster: to move, moved, or immovable.
 pub(crate) struct NodeShare {
@@ -40,10 +40,12 @@ pub(crate) struct NodeShare {
 }
 
 impl NodeShare {
-    fn of(node: &Node, table: &Table, id: NodeId, replicas: Option<u64>) -> Self {
-        let ownership = node.ownership(table);
-        let led = ownership.of_shards().filter(|leader| *leader == Some(id));
-        let (exclusive_queues, memory_queues) = table.queues_ending_with(id);
+    fn for_node(node: &Node, table: &Table, id: NodeId, replicas: Option<u64>) -> Self {
+        let ownership = node.queue_leaders(table);
+        let led = ownership
+            .shard_leaders()
+            .filter(|leader| *leader == Some(id));
+        let (exclusive_queues, memory_queues) = table.count_node_local_queues(id);
         Self {
             placed: table.placed_on(id).count(),
             led: led.count(),
@@ -58,7 +60,7 @@ impl NodeShare {
     }
 
     /// The share as fields of the member's entry.
-    fn described(&self, draining: bool) -> Value {
+    fn to_json(&self, draining: bool) -> Value {
         json!({
             "draining": draining,
             "drained": draining && self.is_empty(),
@@ -72,22 +74,22 @@ impl NodeShare {
 }
 
 /// Adds its share to a member's entry. It has so many `replicas` by its own word.
-pub(crate) fn add(
+pub(crate) fn add_share_fields(
     entry: &mut Value,
     node: &Node,
     table: &Table,
     id: NodeId,
     replicas: Option<u64>,
 ) {
-    let share = NodeShare::of(node, table, id, replicas).described(table.is_draining(id));
-    if let (Some(entry), Value::Object(more)) = (entry.as_object_mut(), share) {
-        entry.extend(more);
+    let share = NodeShare::for_node(node, table, id, replicas).to_json(table.is_draining(id));
+    if let (Some(entry), Value::Object(fields)) = (entry.as_object_mut(), share) {
+        entry.extend(fields);
     }
 }
 
 /// How many copies durable queues have that ask for no number of their own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Copies {
+struct ReplicaCounts {
     before: usize,
     /// Once the node is drained.
     after: usize,
@@ -95,65 +97,70 @@ struct Copies {
     at_most: usize,
 }
 
-impl Copies {
-    fn without(table: &Table, id: NodeId) -> Self {
-        let takes = |node: NodeId| !table.is_draining(node);
-        let of = |nodes: usize| nodes.min(REPLICAS);
+impl ReplicaCounts {
+    fn for_drain(table: &Table, id: NodeId) -> Self {
+        let accepts_replicas = |node: NodeId| !table.is_draining(node);
+        let capped = |nodes: usize| nodes.min(REPLICAS);
         Self {
-            before: of(table.nodes().filter(|n| takes(n.id)).count()),
-            after: of(table.nodes().filter(|n| n.id != id && takes(n.id)).count()),
-            at_most: of(table.nodes().count()),
+            before: capped(table.nodes().filter(|n| accepts_replicas(n.id)).count()),
+            after: capped(
+                table
+                    .nodes()
+                    .filter(|n| n.id != id && accepts_replicas(n.id))
+                    .count(),
+            ),
+            at_most: capped(table.nodes().count()),
         }
     }
 
     /// Whether the next disk that fails would take messages along, and would not have before. That no other node is left at all is refused anyway.
-    fn are_too_few(self) -> bool {
+    fn loses_redundancy(self) -> bool {
         self.before > 1 && self.after == 1
     }
 }
 
 /// Empties a node of replicas and leaderships. Answers at once; `GET /api/cluster` shows how far it is.
 pub(crate) async fn drain(
-    State(node): Shared,
-    Names(name): Names<String>,
-    parameters: Parameters,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    emptied(&node, &name, parameters.is_true("force")).await
+    drain_node(&node, &name, parameters.is_true("force")).await
 }
 
 /// Gives a drained node its share again.
 pub(crate) async fn revive(
-    State(node): Shared,
-    Names(name): Names<String>,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
     Ok(Json(set_draining(&node, &name, false).await?))
 }
 
 /// RabbitMQ's way to let a node have no replicas of quorum queues any more: it is drained, so that it does not get other ones instead.
 pub(crate) async fn shrink(
-    State(node): Shared,
-    Names(name): Names<String>,
-    parameters: Parameters,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<StatusCode, Error> {
-    let moved = emptied(&node, &name, parameters.is_true("force")).await;
+    let moved = drain_node(&node, &name, parameters.is_true("force")).await;
     moved.map(|_| StatusCode::NO_CONTENT)
 }
 
 /// RabbitMQ's way to let a node have replicas of quorum queues: a drained one gets its share again. Which queues these are is the ring's to say, and not the request's.
 pub(crate) async fn grow(
-    State(node): Shared,
-    Names(name): Names<String>,
-    body: Body,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+    body: JsonBody,
 ) -> Result<StatusCode, Error> {
     for (key, all) in [
         ("vhost_pattern", ".*"),
         ("queue_pattern", ".*"),
         ("strategy", "all"),
     ] {
-        let given = body.text(key)?;
-        if given != all {
+        let value = body.required_str(key)?;
+        if value != all {
             return Err(Error::bad_request(format!(
-                "{key} must be '{all}', not '{given}': the ring decides which queues have replicas on the node"
+                "{key} must be '{all}', not '{value}': the ring decides which queues have replicas on the node"
             )));
         }
     }
@@ -162,61 +169,66 @@ pub(crate) async fn grow(
 }
 
 /// Waits until the table says of nodes that have just died that they are down, as everybody else shows them already.
-pub(crate) async fn await_word(node: &Arc<Node>) {
-    await_word_of(node, |_| true).await;
+pub(crate) async fn wait_for_failure_detection(node: &Arc<Node>) {
+    wait_for_failure_detection_of(node, |_| true).await;
 }
 
 /// The same of some nodes. False if it takes too long: one of them is up by the table, and does not answer.
-pub(crate) async fn await_word_of(node: &Arc<Node>, concerned: impl Fn(NodeId) -> bool) -> bool {
-    let until = Instant::now() + CHANGE_DEADLINE;
-    while Instant::now() < until {
-        let observed = node.operators().processes(PEERS_DEADLINE).await;
-        let is_final = {
+pub(crate) async fn wait_for_failure_detection_of(
+    node: &Arc<Node>,
+    filter: impl Fn(NodeId) -> bool,
+) -> bool {
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    while Instant::now() < deadline {
+        let reports = node.admin().processes(PEER_TIMEOUT).await;
+        let is_settled = {
             let table = node.metadata().table().read();
             table
                 .nodes()
-                .filter(|member| concerned(member.id))
-                .all(|member| !member.up || observed.has_answered(member.id))
+                .filter(|member| filter(member.id))
+                .all(|member| !member.up || reports.has_responded(member.id))
         };
-        if is_final {
+        if is_settled {
             return true;
         }
-        tokio::time::sleep(LOOK_AFTER).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     false
 }
 
 /// Drains a node. Unless `force` is given, not if durable queues would be left with one copy.
-async fn emptied(node: &Arc<Node>, name: &str, force: bool) -> Result<Json<Value>, Error> {
-    await_word(node).await;
-    let copies = {
+async fn drain_node(node: &Arc<Node>, name: &str, force: bool) -> Result<Json<Value>, Error> {
+    wait_for_failure_detection(node).await;
+    let replica_counts = {
         let table = node.metadata().table().read();
-        let id = named(&table, name)?.id;
-        let copies = Copies::without(&table, id);
-        if copies.are_too_few() && !force {
+        let id = find_node(&table, name)?.id;
+        let replica_counts = ReplicaCounts::for_drain(&table, id);
+        if replica_counts.loses_redundancy() && !force {
             return Err(Error::bad_request(format!(
                 "node '{name}' is not drained: durable queues would have one copy left instead of {}, on {}, and be lost with that node's disk; add or revive another node first, or, if '{name}' is to leave the cluster, drain it by force (force=true)",
-                copies.before,
-                takers(&table, id).join(", "),
+                replica_counts.before,
+                takeover_nodes(&table, id).join(", "),
             )));
         }
-        copies
+        replica_counts
     };
-    let mut answer = set_draining(node, name, true).await?;
+    let mut response = set_draining(node, name, true).await?;
     let table = node.metadata().table().read();
-    let id = named(&table, name)?.id;
-    answer["takes_over"] = json!(takers(&table, id));
-    answer["copies"] = json!(copies.after);
-    answer["copies_before"] = json!(copies.before);
-    answer["copies_at_most"] = json!(copies.at_most);
-    answer["kept"] =
+    let id = find_node(&table, name)?.id;
+    response["takes_over"] = json!(takeover_nodes(&table, id));
+    response["copies"] = json!(replica_counts.after);
+    response["copies_before"] = json!(replica_counts.before);
+    response["copies_at_most"] = json!(replica_counts.at_most);
+    response["kept"] =
         json!("durable queues, with all that is in them: they move to the other nodes");
-    answer["lost_when_it_stops"] = json!(lost(&NodeShare::of(node, &table, id, None)));
-    Ok(Json(answer))
+    response["lost_when_it_stops"] = json!(describe_lost_queues(&NodeShare::for_node(
+        node, &table, id, None
+    )));
+    Ok(Json(response))
 }
 
 /// The other nodes that take their share, by name.
-fn takers(table: &Table, id: NodeId) -> Vec<&str> {
+fn takeover_nodes(table: &Table, id: NodeId) -> Vec<&str> {
     let others = table
         .nodes()
         .filter(|member| member.id != id && !table.is_draining(member.id));
@@ -226,16 +238,16 @@ fn takers(table: &Table, id: NodeId) -> Vec<&str> {
 }
 
 async fn set_draining(node: &Node, name: &str, draining: bool) -> Result<Value, Error> {
-    let id = named(&node.metadata().table().read(), name)?.id;
-    change(node, Command::DrainNode { node: id, draining }).await?;
+    let id = find_node(&node.metadata().table().read(), name)?.id;
+    propose_change(node, Command::DrainNode { node: id, draining }).await?;
     let table = node.metadata().table().read();
-    let mut answer = json!({"name": name, "node": id.to_string()});
-    add(&mut answer, node, &table, id, None);
-    Ok(answer)
+    let mut response = json!({"name": name, "node": id.to_string()});
+    add_share_fields(&mut response, node, &table, id, None);
+    Ok(response)
 }
 
 /// The queues that are lost when the node stops.
-fn lost(share: &NodeShare) -> String {
+fn describe_lost_queues(share: &NodeShare) -> String {
     format!(
         "{} non-durable and {} exclusive queues, with all that is in them, which live in its memory; new ones are declared on the other nodes, exclusive ones with their connection",
         share.memory_queues, share.exclusive_queues
@@ -244,25 +256,29 @@ fn lost(share: &NodeShare) -> String {
 
 /// Takes a node that is down out of the cluster for good.
 pub(crate) async fn forget(
-    State(node): Shared,
-    Names(name): Names<String>,
-    parameters: Parameters,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    let until = Instant::now() + REMOVAL_DEADLINE;
-    await_word(&node).await;
+    let deadline = Instant::now() + REMOVAL_TIMEOUT;
+    wait_for_failure_detection(&node).await;
     let id = {
         let table = node.metadata().table().read();
-        let known = named(&table, &name)?;
-        if known.up {
+        let member = find_node(&table, &name)?;
+        if member.up {
             return Err(Error::bad_request(format!(
                 "node '{name}' is up and would join again at once: drain it, wait until it is drained, and stop its process first"
             )));
         }
-        known.id
+        member.id
     };
     // One that nobody leads may need it although it is placed elsewhere by now.
-    let mut at_risk = node.placement().shards_in_need_of(id).await.without_leader;
-    at_risk.extend(without_majority(
+    let mut at_risk = node
+        .placement()
+        .shards_depending_on(id)
+        .await
+        .without_leader;
+    at_risk.extend(shards_without_quorum(
         &node.metadata().table().read(),
         id,
         |_| true,
@@ -273,19 +289,19 @@ pub(crate) async fn forget(
             "{at_risk} shards have no majority up without node '{name}': what is in them is lost without the node; bring it, or other nodes that are down, back first, or forget it by force (force=true)"
         )));
     }
-    change(&node, Command::NodeForgotten { node: id }).await?;
+    propose_change(&node, Command::NodeForgotten { node: id }).await?;
     // Until it has lost its vote, it counts for the majority: who believed that it is gone could stop one node too many.
     let has_vote = || {
         let members = node.metadata().status().members;
         members.iter().any(|member| member.node == id)
     };
     while has_vote() {
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(Error::unavailable(format!(
                 "node '{name}' is forgotten, and still counts for the majority, since the other nodes have not agreed yet; stop none of them and keep its data until it is no member any more"
             )));
         }
-        tokio::time::sleep(LOOK_AFTER).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(Json(
         json!({"name": name, "node": id.to_string(), "forgotten": true, "shards_without_majority": at_risk}),
@@ -294,12 +310,12 @@ pub(crate) async fn forget(
 
 /// Shards with a replica on the node of which the other replicas that are up are no majority. Of one that has just died the table says for a while that it is up;
 /// `answers` may know better.
-pub(crate) fn without_majority(
+pub(crate) fn shards_without_quorum(
     table: &Table,
     id: NodeId,
-    answers: impl Fn(NodeId) -> bool,
+    is_responsive: impl Fn(NodeId) -> bool,
 ) -> impl Iterator<Item = ShardId> {
-    let is_up = move |node: NodeId| table.node(node).is_some_and(|n| n.up) && answers(node);
+    let is_up = move |node: NodeId| table.node(node).is_some_and(|n| n.up) && is_responsive(node);
     let at_risk = move |replicas: &[NodeId]| {
         let others = replicas.iter().filter(|node| **node != id && is_up(**node));
         others.count() * 2 <= replicas.len()
@@ -315,10 +331,10 @@ mod tests {
     use super::*;
     use warren_model::Incarnation;
     use warren_model::command::{NodeUp, Placement};
-    use warren_routing::Applied;
+    use warren_routing::ApplyOutput;
 
     /// A cluster of so many nodes, its shards on these.
-    fn placed<const N: usize>(nodes: u64, shards: [&[u64]; N]) -> Table {
+    fn table_with_placements<const N: usize>(nodes: u64, shards: [&[u64]; N]) -> Table {
         let up = |node| {
             Command::NodeUp(NodeUp {
                 node: NodeId(node),
@@ -333,7 +349,7 @@ mod tests {
             shard: ShardId(shard),
             replicas: replicas.iter().copied().map(NodeId).collect(),
         };
-        let mut commands = vec![Command::FoundCluster {
+        let mut commands = vec![Command::BootstrapCluster {
             cluster: 1,
             shards: u16::try_from(N).unwrap(),
         }];
@@ -342,23 +358,27 @@ mod tests {
             placements: (0..).zip(shards).map(placement).collect(),
         });
         let mut table = Table::new();
-        table.apply(1, &commands, &mut Applied::default());
+        table.apply(1, &commands, &mut ApplyOutput::default());
         table
     }
 
     #[test]
-    fn queues_keep_two_copies_where_they_had_them() {
+    fn drain_to_single_replica_loses_redundancy() {
         let drained = |nodes: u64, drained: &[u64]| {
-            let mut table = placed(nodes, [&[1]]);
+            let mut table = table_with_placements(nodes, [&[1]]);
             let drain = |node: &u64| Command::DrainNode {
                 node: NodeId(*node),
                 draining: true,
             };
             let commands: Vec<Command> = drained.iter().map(drain).collect();
-            table.apply(2, &commands, &mut Applied::default());
-            let copies = Copies::without(&table, NodeId(1));
-            let counts = (copies.before, copies.after, copies.at_most);
-            (counts, copies.are_too_few())
+            table.apply(2, &commands, &mut ApplyOutput::default());
+            let replica_counts = ReplicaCounts::for_drain(&table, NodeId(1));
+            let counts = (
+                replica_counts.before,
+                replica_counts.after,
+                replica_counts.at_most,
+            );
+            (counts, replica_counts.loses_redundancy())
         };
         assert_eq!(drained(5, &[]), ((3, 3, 3), false));
         assert_eq!(drained(3, &[]), ((3, 2, 3), false));
@@ -377,16 +397,16 @@ mod tests {
     }
 
     #[test]
-    fn shards_that_need_a_node_are_found() {
+    fn shards_losing_quorum_without_node_are_listed() {
         let at_risk = |table: &Table, id, dead| {
-            let shards = without_majority(table, NodeId(id), |node| node != NodeId(dead));
+            let shards = shards_without_quorum(table, NodeId(id), |node| node != NodeId(dead));
             shards.map(|shard| shard.0).collect::<Vec<_>>()
         };
         // Node 3 is drained: the others have two replicas of each shard, and none to spare.
-        let drained = placed(3, [&[1, 2], &[2, 1]]);
+        let drained = table_with_placements(3, [&[1, 2], &[2, 1]]);
         assert_eq!(at_risk(&drained, 1, 0), [0, 1]);
         assert!(at_risk(&drained, 3, 0).is_empty());
-        let five = placed(5, [&[1, 2, 3], &[2, 3, 4], &[3, 4, 5]]);
+        let five = table_with_placements(5, [&[1, 2, 3], &[2, 3, 4], &[3, 4, 5]]);
         assert!(at_risk(&five, 2, 0).is_empty());
         assert_eq!(at_risk(&five, 2, 4), [1], "4 has just died");
         assert!(at_risk(&five, 1, 4).is_empty());

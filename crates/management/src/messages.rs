@@ -3,14 +3,14 @@
 //! All of it is done as the user who asks, so it takes the tag `management` and AMQP's permissions.
 //! Gets and purges go through a session of that user (see [`crate::amqp`]).
 //! Messages are got with their settlement outstanding and settled together at the end: what is not answered goes back to the queue.
-//! Departs from RabbitMQ: a get ends early, with what it has, at [`GOT_BYTES_MAX`] or when its time is over.
+//! Departs from RabbitMQ: a get ends early, with what it has, at [`FETCH_BYTES_MAX`] or when its time is over.
 
-use crate::access::Login;
-use crate::amqp::{Client, DEADLINE, Got, Settle};
-use crate::bounds::Bounds;
+use crate::access::HttpLogin;
+use crate::amqp::{FetchedMessage, LocalClient, SESSION_TIMEOUT, SettleMode};
+use crate::bounds::ResourceLimits;
 use crate::error::Error;
-use crate::extract::{Body, Names};
-use crate::{Shared, exchange_name, properties, queues};
+use crate::extract::{JsonBody, PathParams};
+use crate::{NodeState, exchange_name, properties, queues};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -19,21 +19,21 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use warren_node::{Draft, Node, PublishError};
+use warren_node::{Node, OutgoingMessage, PublishError};
 
 /// After so many bytes of bodies, no more messages are got for one answer.
-pub(crate) const GOT_BYTES_MAX: usize = 16 << 20;
+pub(crate) const FETCH_BYTES_MAX: usize = 16 << 20;
 /// The part of a session's time reserved for settling the messages got.
-const SETTLING: Duration = Duration::from_secs(2);
+const SETTLE_TIME_RESERVE: Duration = Duration::from_secs(2);
 
 /// Publishes a message, and says whether it reached a queue.
 pub(crate) async fn publish(
-    State(node): Shared,
-    Extension(login): Extension<Login>,
-    Names((vhost, exchange)): Names<(String, String)>,
-    mut body: Body,
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    PathParams((vhost, exchange)): PathParams<(String, String)>,
+    mut body: JsonBody,
 ) -> Result<Json<Value>, Error> {
-    let key = body.text("routing_key")?.to_owned();
+    let key = body.required_str("routing_key")?.to_owned();
     let properties = match body.0.get("properties") {
         None => return Err(Error::bad_request("key_missing: properties")),
         Some(Value::Object(fields)) => properties::encode(fields)?,
@@ -44,18 +44,18 @@ pub(crate) async fn publish(
             )));
         }
     };
-    let payload = payload(&mut body)?;
+    let payload = take_payload(&mut body)?;
     drop(body);
     let exchange = exchange_name(&exchange);
     crate::check_name("name of the exchange", exchange)?;
     crate::check_name("routing key", &key)?;
-    let draft = Draft {
+    let message = OutgoingMessage {
         exchange: exchange.as_bytes(),
         routing_key: key.as_bytes(),
         properties: &properties,
         body: &payload,
     };
-    let routed = publish_as(&node, &login, &vhost, &draft).await?;
+    let routed = publish_as(&node, &login, &vhost, &message).await?;
     Ok(Json(json!({"routed": routed})))
 }
 
@@ -63,24 +63,25 @@ pub(crate) async fn publish(
 /// was routed to none.
 pub(crate) async fn publish_as(
     node: &Arc<Node>,
-    login: &Login,
+    login: &HttpLogin,
     vhost: &str,
-    draft: &Draft<'_>,
+    message: &OutgoingMessage<'_>,
 ) -> Result<bool, Error> {
-    let published = warren_node::publish(node, &login.who(), vhost, draft, DEADLINE).await;
+    let published =
+        warren_node::publish(node, &login.audit_actor(), vhost, message, SESSION_TIMEOUT).await;
     published.map_err(|error| match error {
         PublishError::Refused(refusal) => refusal.into(),
         PublishError::Blocked
         | PublishError::NoLease
-        | PublishError::NotTaken
+        | PublishError::Nacked
         | PublishError::Unknown(_) => Error::unavailable(error.to_string()),
     })
 }
 
 /// The message's body, taken out of the request's.
-fn payload(body: &mut Body) -> Result<Vec<u8>, Error> {
-    let encoding = body.text("payload_encoding")?.to_owned();
-    body.text("payload")?;
+fn take_payload(body: &mut JsonBody) -> Result<Vec<u8>, Error> {
+    let encoding = body.required_str("payload_encoding")?.to_owned();
+    body.required_str("payload")?;
     let Some(Value::String(payload)) = body.0.remove("payload") else {
         return Err(Error::bad_request("key_missing: payload"));
     };
@@ -97,26 +98,26 @@ fn payload(body: &mut Body) -> Result<Vec<u8>, Error> {
 
 /// The options of a get.
 #[derive(Debug, PartialEq, Eq)]
-struct Asked {
+struct GetOptions {
     count: u64,
-    settle: Settle,
+    settle: SettleMode,
     base64: bool,
     truncate: Option<usize>,
 }
 
-impl Asked {
-    fn of(body: &Body) -> Result<Self, Error> {
-        let settle = match body.text("ackmode")? {
-            "ack_requeue_false" => Settle::Ack,
-            "reject_requeue_false" => Settle::Reject,
-            "ack_requeue_true" | "reject_requeue_true" => Settle::Requeue,
+impl GetOptions {
+    fn parse(body: &JsonBody) -> Result<Self, Error> {
+        let settle = match body.required_str("ackmode")? {
+            "ack_requeue_false" => SettleMode::Ack,
+            "reject_requeue_false" => SettleMode::Reject,
+            "ack_requeue_true" | "reject_requeue_true" => SettleMode::Requeue,
             other => {
                 return Err(Error::bad_request(format!(
                     "unknown ackmode '{other}': use ack_requeue_true, ack_requeue_false, reject_requeue_true or reject_requeue_false"
                 )));
             }
         };
-        let base64 = match body.text("encoding")? {
+        let base64 = match body.required_str("encoding")? {
             "auto" => false,
             "base64" => true,
             other => {
@@ -126,8 +127,8 @@ impl Asked {
             }
         };
         let count =
-            number(body, "count")?.ok_or_else(|| Error::bad_request("key_missing: count"))?;
-        let truncate = number(body, "truncate")?;
+            optional_u64(body, "count")?.ok_or_else(|| Error::bad_request("key_missing: count"))?;
+        let truncate = optional_u64(body, "truncate")?;
         Ok(Self {
             count,
             settle,
@@ -136,21 +137,25 @@ impl Asked {
         })
     }
 
-    fn described(&self, got: Got) -> Value {
-        described(got, self.base64, self.truncate)
+    fn format_message(&self, fetched: FetchedMessage) -> Value {
+        message_json(fetched, self.base64, self.truncate)
     }
 }
 
 /// A message as RabbitMQ's API shows it, with so many bytes of its body at most.
-pub(crate) fn described(got: Got, base64: bool, truncate: Option<usize>) -> Value {
-    let Got {
+pub(crate) fn message_json(
+    fetched: FetchedMessage,
+    base64: bool,
+    truncate: Option<usize>,
+) -> Value {
+    let FetchedMessage {
         redelivered,
         exchange,
         routing_key,
         message_count,
         properties,
         mut body,
-    } = got;
+    } = fetched;
     let payload_bytes = body.len();
     body.truncate(truncate.unwrap_or(usize::MAX));
     let text = if base64 {
@@ -175,7 +180,7 @@ pub(crate) fn described(got: Got, base64: bool, truncate: Option<usize>) -> Valu
 }
 
 /// A number that may be given as text, too.
-pub(crate) fn number(body: &Body, key: &str) -> Result<Option<u64>, Error> {
+pub(crate) fn optional_u64(body: &JsonBody, key: &str) -> Result<Option<u64>, Error> {
     let number = match body.0.get(key) {
         None | Some(Value::Null) => return Ok(None),
         Some(Value::Number(number)) => number.as_u64(),
@@ -192,42 +197,45 @@ pub(crate) fn number(body: &Body, key: &str) -> Result<Option<u64>, Error> {
 
 /// Gets messages, and says what they are.
 pub(crate) async fn get(
-    State(node): Shared,
-    Extension(login): Extension<Login>,
-    Extension(bounds): Extension<Bounds>,
-    Names((vhost, queue)): Names<(String, String)>,
-    body: Body,
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    Extension(bounds): Extension<ResourceLimits>,
+    PathParams((vhost, queue)): PathParams<(String, String)>,
+    body: JsonBody,
 ) -> Result<Json<Value>, Error> {
     {
         let table = node.metadata().table().read();
         table
             .queue(&vhost, &queue)
-            .ok_or_else(|| queues::none(&vhost, &queue))?;
+            .ok_or_else(|| queues::queue_not_found(&vhost, &queue))?;
     }
-    let asked = Asked::of(&body)?;
-    let mut client = Client::open(&node, &login, &vhost).await?;
-    let mut memory = bounds.memory(0)?;
+    let options = GetOptions::parse(&body)?;
+    let mut client = LocalClient::open(&node, &login, &vhost).await?;
+    let mut memory = bounds.reserve_memory(0)?;
     let (mut rows, mut bytes) = (Vec::new(), 0);
-    while (rows.len() as u64) < asked.count && bytes < GOT_BYTES_MAX && client.left() > SETTLING {
-        let Some(got) = client.get(&queue).await? else {
+    while (rows.len() as u64) < options.count
+        && bytes < FETCH_BYTES_MAX
+        && client.time_remaining() > SETTLE_TIME_RESERVE
+    {
+        let Some(fetched) = client.get(&queue).await? else {
             break;
         };
-        let size = got.body.len();
-        let taken = bounds.memory(size);
-        if let (Err(error), true) = (&taken, rows.is_empty()) {
+        let size = fetched.body.len();
+        let permit = bounds.reserve_memory(size);
+        if let (Err(error), true) = (&permit, rows.is_empty()) {
             // It goes back to the queue with this session's end.
             return Err(error.clone());
         }
         bytes += size;
-        rows.push(asked.described(got));
-        match taken {
-            Ok(taken) => memory.merge(taken),
+        rows.push(options.format_message(fetched));
+        match permit {
+            Ok(permit) => memory.merge(permit),
             // The messages got so far are answered; there is no room for more.
             Err(_) => break,
         }
     }
     if !rows.is_empty() {
-        client.settle_all(&queue, asked.settle).await?;
+        client.settle_all(&queue, options.settle).await?;
     }
     client.close().await;
     drop(memory);
@@ -236,11 +244,11 @@ pub(crate) async fn get(
 
 /// Takes all messages that are ready out of a queue.
 pub(crate) async fn purge(
-    State(node): Shared,
-    Extension(login): Extension<Login>,
-    Names((vhost, queue)): Names<(String, String)>,
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    PathParams((vhost, queue)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
-    let mut client = Client::open(&node, &login, &vhost).await?;
+    let mut client = LocalClient::open(&node, &login, &vhost).await?;
     client.purge(&queue).await?;
     client.close().await;
     Ok(StatusCode::NO_CONTENT)
@@ -251,38 +259,42 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn body(value: Value) -> Body {
-        Body(value.as_object().unwrap().clone())
+    fn body(value: Value) -> JsonBody {
+        JsonBody(value.as_object().unwrap().clone())
     }
 
-    fn asked(change: impl FnOnce(&mut Value)) -> Result<Asked, Error> {
+    fn parse_options(change: impl FnOnce(&mut Value)) -> Result<GetOptions, Error> {
         let mut value = json!({"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"});
         change(&mut value);
-        Asked::of(&body(value))
+        GetOptions::parse(&body(value))
     }
 
     #[test]
-    fn a_get_says_what_it_wants() {
-        let plain = asked(|_| {}).unwrap();
-        let expected = Asked {
+    fn get_options_are_parsed_and_validated() {
+        let plain = parse_options(|_| {}).unwrap();
+        let expected = GetOptions {
             count: 1,
-            settle: Settle::Ack,
+            settle: SettleMode::Ack,
             base64: false,
             truncate: None,
         };
         assert_eq!(plain, expected);
-        assert_eq!(asked(|v| v["count"] = json!("7")).unwrap().count, 7);
+        assert_eq!(parse_options(|v| v["count"] = json!("7")).unwrap().count, 7);
         assert_eq!(
-            asked(|v| v["truncate"] = json!(5)).unwrap().truncate,
+            parse_options(|v| v["truncate"] = json!(5))
+                .unwrap()
+                .truncate,
             Some(5)
         );
         for (mode, settle) in [
-            ("ack_requeue_true", Settle::Requeue),
-            ("reject_requeue_true", Settle::Requeue),
-            ("reject_requeue_false", Settle::Reject),
+            ("ack_requeue_true", SettleMode::Requeue),
+            ("reject_requeue_true", SettleMode::Requeue),
+            ("reject_requeue_false", SettleMode::Reject),
         ] {
             assert_eq!(
-                asked(|v| v["ackmode"] = json!(mode)).unwrap().settle,
+                parse_options(|v| v["ackmode"] = json!(mode))
+                    .unwrap()
+                    .settle,
                 settle
             );
         }
@@ -294,14 +306,17 @@ mod tests {
             ("encoding", json!("utf8")),
             ("truncate", json!("x")),
         ] {
-            assert!(asked(|v| v[key] = bad.clone()).is_err(), "{key} {bad}");
+            assert!(
+                parse_options(|v| v[key] = bad.clone()).is_err(),
+                "{key} {bad}"
+            );
         }
     }
 
     #[test]
-    fn payloads_are_text_where_they_can() {
-        let shown = |bytes: &[u8], change: fn(&mut Value)| {
-            let got = Got {
+    fn payload_is_string_if_utf8_else_base64() {
+        let render = |bytes: &[u8], change: fn(&mut Value)| {
+            let fetched = FetchedMessage {
                 redelivered: false,
                 exchange: String::new(),
                 routing_key: "k".into(),
@@ -309,7 +324,7 @@ mod tests {
                 properties: Bytes::from_static(&[0, 0]),
                 body: bytes.to_vec(),
             };
-            let row = asked(change).unwrap().described(got);
+            let row = parse_options(change).unwrap().format_message(fetched);
             (
                 row["payload"].as_str().unwrap().to_owned(),
                 row["payload_encoding"].as_str().unwrap().to_owned(),
@@ -317,26 +332,26 @@ mod tests {
             )
         };
         let row = |payload: &str, encoding: &str, bytes| (payload.into(), encoding.into(), bytes);
-        assert_eq!(shown("ü".as_bytes(), |_| {}), row("ü", "string", 2));
-        assert_eq!(shown(b"", |_| {}), row("", "string", 0));
-        assert_eq!(shown(b"\xff", |_| {}), row("/w==", "base64", 1));
+        assert_eq!(render("ü".as_bytes(), |_| {}), row("ü", "string", 2));
+        assert_eq!(render(b"", |_| {}), row("", "string", 0));
+        assert_eq!(render(b"\xff", |_| {}), row("/w==", "base64", 1));
         assert_eq!(
-            shown(b"a", |v| v["encoding"] = json!("base64")),
+            render(b"a", |v| v["encoding"] = json!("base64")),
             row("YQ==", "base64", 1)
         );
         assert_eq!(
-            shown(b"abcd", |v| v["truncate"] = json!(2)),
+            render(b"abcd", |v| v["truncate"] = json!(2)),
             row("ab", "string", 4)
         );
         assert_eq!(
-            shown("aü".as_bytes(), |v| v["truncate"] = json!(2)),
+            render("aü".as_bytes(), |v| v["truncate"] = json!(2)),
             row("YcM=", "base64", 3)
         );
     }
 
     #[test]
-    fn payloads_are_decoded() {
-        let read = |value: Value| payload(&mut body(value));
+    fn payload_is_decoded_by_its_encoding() {
+        let read = |value: Value| take_payload(&mut body(value));
         assert_eq!(
             read(json!({"payload": "", "payload_encoding": "string"})).unwrap(),
             b""

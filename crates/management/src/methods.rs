@@ -12,13 +12,13 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use warren_node::Node;
 
-type Answer = BoxFuture<'static, Response>;
+type ResponseFuture = BoxFuture<'static, Response>;
 
 /// Any handler.
 #[derive(Clone)]
-struct Erased(Arc<dyn Fn(Request, Arc<Node>) -> Answer + Send + Sync>);
+struct ErasedHandler(Arc<dyn Fn(Request, Arc<Node>) -> ResponseFuture + Send + Sync>);
 
-impl Erased {
+impl ErasedHandler {
     fn new<T>(handler: impl Handler<T, Arc<Node>>) -> Self {
         Self(Arc::new(move |request, node| {
             Box::pin(handler.clone().call(request, node))
@@ -26,27 +26,27 @@ impl Erased {
     }
 }
 
-impl Handler<Erased, Arc<Node>> for Erased {
-    type Future = Answer;
+impl Handler<ErasedHandler, Arc<Node>> for ErasedHandler {
+    type Future = ResponseFuture;
 
-    fn call(self, request: Request, node: Arc<Node>) -> Answer {
+    fn call(self, request: Request, node: Arc<Node>) -> ResponseFuture {
         (self.0)(request, node)
     }
 }
 
 /// Answers GET, and HEAD.
 pub(crate) fn get<T>(handler: impl Handler<T, Arc<Node>>) -> MethodRouter<Arc<Node>> {
-    on(MethodFilter::GET, Erased::new(handler))
+    on(MethodFilter::GET, ErasedHandler::new(handler))
 }
 
 pub(crate) fn put<T>(handler: impl Handler<T, Arc<Node>>) -> MethodRouter<Arc<Node>> {
-    on(MethodFilter::PUT, Erased::new(handler))
+    on(MethodFilter::PUT, ErasedHandler::new(handler))
 }
 
 pub(crate) fn post<T>(handler: impl Handler<T, Arc<Node>>) -> MethodRouter<Arc<Node>> {
-    on(MethodFilter::POST, Erased::new(handler))
+    on(MethodFilter::POST, ErasedHandler::new(handler))
 }
 
 pub(crate) fn delete<T>(handler: impl Handler<T, Arc<Node>>) -> MethodRouter<Arc<Node>> {
-    on(MethodFilter::DELETE, Erased::new(handler))
+    on(MethodFilter::DELETE, ErasedHandler::new(handler))
 }

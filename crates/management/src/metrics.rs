@@ -9,14 +9,17 @@ mod storage;
 
 use crate::error::Error;
 use crate::exposition::Exposition;
-use crate::{CHUNK, Shared};
+use crate::{CHUNK_SIZE, NodeState};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use warren_model::{QueueId, ShardId};
-use warren_node::{Counts, Detail, Intake, MessageStats, Node, NodeInfo, QueueStats, ShardStatus};
+use warren_node::{
+    ConnectionDetail, MessageCounts, MessageStats, Node, NodeInfo, PublishTotals, QueueStats,
+    ShardStatus,
+};
 
 const PROTOCOL: (&str, &str) = ("protocol", "amqp091");
 
@@ -124,21 +127,21 @@ const CHURN: [(&str, &str, &str); 7] = [
 /// Name, help, and where the numbers of a family of series come from.
 type Family<T, N> = (&'static str, &'static str, fn(&T) -> N);
 
-pub(crate) async fn aggregated(State(node): Shared) -> Response {
+pub(crate) async fn aggregated(State(node): NodeState) -> Response {
     let mut out = Exposition::default();
-    identity(&mut out, &node, "aggregated");
-    clients(&mut out, &node).await;
-    queues(&mut out, &node.operators().own_queue_counts().await);
-    table(&mut out, &node);
-    group(&mut out, &node);
-    commits(&mut out, &node);
-    shards(&mut out, &node);
+    write_identity(&mut out, &node, "aggregated");
+    write_clients(&mut out, &node).await;
+    write_queue_totals(&mut out, &node.admin().local_queue_counts().await);
+    write_routing_table(&mut out, &node);
+    write_metadata_group(&mut out, &node);
+    write_commit_latency(&mut out, &node);
+    write_shard_replicas(&mut out, &node);
     storage::write(&mut out, &node).await;
     links::write(&mut out, &node);
     out.into_response()
 }
 
-fn identity(out: &mut Exposition, node: &Node, endpoint: &str) {
+fn write_identity(out: &mut Exposition, node: &Node, endpoint: &str) {
     let cluster = node.metadata().status().cluster;
     let cluster = cluster.map_or(String::new(), |id| format!("{id:032x}"));
     let cluster_name = node.cluster_name();
@@ -165,9 +168,12 @@ fn identity(out: &mut Exposition, node: &Node, endpoint: &str) {
     out.sample(name, &labels, 1);
 }
 
-async fn clients(out: &mut Exposition, node: &Arc<Node>) {
-    let process = node.operators().process();
-    let connections = node.operators().own_connections(Detail::Channels).await;
+async fn write_clients(out: &mut Exposition, node: &Arc<Node>) {
+    let process = node.admin().process();
+    let connections = node
+        .admin()
+        .local_connections(ConnectionDetail::Channels)
+        .await;
     let live = connections.iter().filter_map(|c| c.live.as_ref());
     let channels: Vec<_> = live.flat_map(|live| &live.channels).collect();
     out.gauge(
@@ -175,22 +181,25 @@ async fn clients(out: &mut Exposition, node: &Arc<Node>) {
         "Open connections",
         process.connections,
     );
-    for (ours, name, help) in CHURN {
-        let total = process.churn.get(ours).map_or(0, |rated| rated.total);
+    for (internal_name, name, help) in CHURN {
+        let total = process
+            .churn
+            .get(internal_name)
+            .map_or(0, |rated| rated.total);
         out.counter(&format!("rabbitmq_{name}_total"), help, total);
     }
     out.gauge("rabbitmq_channels", "Open channels", channels.len());
     let consumers: u64 = channels.iter().map(|c| u64::from(c.consumers)).sum();
     let name = "rabbitmq_channel_consumers";
     out.gauge(name, "Consumers of this node's channels", consumers);
-    global(
+    write_global(
         out,
         "consumers",
         "Consumers of this node's channels",
         consumers,
     );
     let publishers = channels.iter().filter(|c| c.stats.contains_key("publish"));
-    global(
+    write_global(
         out,
         "publishers",
         "Open channels that have published",
@@ -206,16 +215,16 @@ async fn clients(out: &mut Exposition, node: &Arc<Node>) {
     out.counter(name, "Bytes received from clients", process.received_bytes);
     let name = "rabbitmq_connection_outgoing_bytes_total";
     out.counter(name, "Bytes sent to clients", process.sent_bytes);
-    messages(out, &process.stats);
-    intake(out, &node.counters().intake());
+    write_message_counters(out, &process.stats);
+    write_publish_counters(out, &node.counters().publish_totals());
     let name = "warren_queue_writes_denied_total";
     let help = "Queues that messages did not go to because their publishers may not write to them";
     out.counter(name, help, node.queue_writes_denied());
-    resources(out, node, &process);
+    write_resources(out, node, &process);
 }
 
 /// The node's memory, disk and descriptors, and whether it has enough.
-fn resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
+fn write_resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
     out.gauge(
         "rabbitmq_process_open_fds",
         "Open file descriptors",
@@ -244,7 +253,12 @@ fn resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
         help,
         process.uptime_ms / 1000,
     );
-    if let Some(free) = node.config().free_disk.as_ref().and_then(|disk| disk.ask()) {
+    if let Some(free) = node
+        .config()
+        .free_disk
+        .as_ref()
+        .and_then(|disk| disk.free_bytes())
+    {
         let name = "rabbitmq_disk_space_available_bytes";
         out.gauge(name, "Disk space available in bytes", free);
     }
@@ -281,15 +295,19 @@ fn resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
     );
 }
 
-fn messages(out: &mut Exposition, stats: &MessageStats) {
-    let of = |name: &str| stats.get(name).map_or(0, |rated| rated.total);
-    for (ours, name, channel, help) in MESSAGES {
-        global(out, name, help, of(ours));
-        out.counter(&format!("rabbitmq_{channel}"), help, of(ours));
+fn write_message_counters(out: &mut Exposition, stats: &MessageStats) {
+    let total_of = |name: &str| stats.get(name).map_or(0, |rated| rated.total);
+    for (internal_name, name, channel, help) in MESSAGES {
+        write_global(out, name, help, total_of(internal_name));
+        out.counter(
+            &format!("rabbitmq_{channel}"),
+            help,
+            total_of(internal_name),
+        );
     }
     let delivered = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
-    let sum: u64 = delivered.iter().map(|name| of(name)).sum();
-    global(
+    let sum: u64 = delivered.iter().map(|name| total_of(name)).sum();
+    write_global(
         out,
         "messages_delivered_total",
         "Messages delivered or got",
@@ -297,22 +315,22 @@ fn messages(out: &mut Exposition, stats: &MessageStats) {
     );
 }
 
-fn intake(out: &mut Exposition, intake: &Intake) {
+fn write_publish_counters(out: &mut Exposition, intake: &PublishTotals) {
     let help = "Messages published on channels in confirm mode";
-    global(
+    write_global(
         out,
         "messages_received_confirm_total",
         help,
         intake.to_confirm,
     );
     let help = "Messages routed, once for each queue";
-    global(out, "messages_routed_total", help, intake.routed);
+    write_global(out, "messages_routed_total", help, intake.routed);
     let name = "rabbitmq_message_size_bytes";
     out.family(name, "histogram", "Sizes of the bodies that were published");
-    let bounds = Intake::SIZES.iter().map(|(_, spelt)| *spelt);
+    let bounds = PublishTotals::SIZES.iter().map(|(_, label)| *label);
     let mut count = 0;
-    for (bound, more) in bounds.chain(["+Inf"]).zip(intake.by_size) {
-        count += more;
+    for (bound, bucket_count) in bounds.chain(["+Inf"]).zip(intake.by_size) {
+        count += bucket_count;
         out.sample(&format!("{name}_bucket"), &[PROTOCOL, ("le", bound)], count);
     }
     out.sample(&format!("{name}_sum"), &[PROTOCOL], intake.bytes);
@@ -320,13 +338,13 @@ fn intake(out: &mut Exposition, intake: &Intake) {
 }
 
 /// One of RabbitMQ's numbers by protocol.
-fn global(out: &mut Exposition, name: &str, help: &str, value: u64) {
+fn write_global(out: &mut Exposition, name: &str, help: &str, value: u64) {
     let name = format!("rabbitmq_global_{name}");
-    out.family(&name, kind_of(&name), help);
+    out.family(&name, metric_type(&name), help);
     out.sample(&name, &[PROTOCOL], value);
 }
 
-fn kind_of(name: &str) -> &'static str {
+fn metric_type(name: &str) -> &'static str {
     if name.ends_with("_total") {
         "counter"
     } else {
@@ -334,9 +352,17 @@ fn kind_of(name: &str) -> &'static str {
     }
 }
 
-fn queues(out: &mut Exposition, counted: &BTreeMap<QueueId, (Counts, QueueStats)>) {
-    crate::queue_details::summed(out, counted.values().map(|(_, stats)| stats));
-    let sum = |of: fn(&Counts) -> u64| counted.values().map(|(c, _)| of(c)).sum::<u64>();
+fn write_queue_totals(
+    out: &mut Exposition,
+    queue_counts: &BTreeMap<QueueId, (MessageCounts, QueueStats)>,
+) {
+    crate::queue_details::write_aggregated_metrics(
+        out,
+        queue_counts.values().map(|(_, stats)| stats),
+    );
+    let sum = |value_of: fn(&MessageCounts) -> u64| {
+        queue_counts.values().map(|(c, _)| value_of(c)).sum::<u64>()
+    };
     for (name, help, value) in [
         (
             "rabbitmq_queue_messages_ready",
@@ -373,11 +399,11 @@ fn queues(out: &mut Exposition, counted: &BTreeMap<QueueId, (Counts, QueueStats)
     }
 }
 
-fn table(out: &mut Exposition, node: &Node) {
+fn write_routing_table(out: &mut Exposition, node: &Node) {
     let table = node.metadata().table().read();
-    let ownership = node.ownership(&table);
+    let ownership = node.queue_leaders(&table);
     let owned = ownership
-        .of_shards()
+        .shard_leaders()
         .flatten()
         .filter(|id| *id == node.id());
     let owned = owned.count();
@@ -385,11 +411,11 @@ fn table(out: &mut Exposition, node: &Node) {
     // Each node has the whole table; only one of them says so, or the sum over the cluster would be a multiple.
     let status = node.metadata().status();
     let leads = status.leader == Some(node.id());
-    let one = |n: usize| if leads { n } else { 0 };
+    let if_leader = |n: usize| if leads { n } else { 0 };
     out.gauge(
         "rabbitmq_queues",
         "Queues of the cluster, told by the metadata group's leader; 0 on the others",
-        one(table.queue_count()),
+        if_leader(table.queue_count()),
     );
     out.gauge(
         "warren_queues",
@@ -431,7 +457,7 @@ fn table(out: &mut Exposition, node: &Node) {
     out.gauge("warren_shards_owned", "Shards that this node owns", owned);
 }
 
-fn group(out: &mut Exposition, node: &Node) {
+fn write_metadata_group(out: &mut Exposition, node: &Node) {
     let status = node.metadata().status();
     out.gauge(
         "warren_raft_term",
@@ -456,8 +482,12 @@ fn group(out: &mut Exposition, node: &Node) {
         "1 on the metadata group's leader",
         u8::from(leads),
     );
-    let known = u8::from(status.leader.is_some());
-    out.gauge("warren_raft_has_leader", "1 while a leader is known", known);
+    let has_leader = u8::from(status.leader.is_some());
+    out.gauge(
+        "warren_raft_has_leader",
+        "1 while a leader is known",
+        has_leader,
+    );
     let voters = status.members.iter().filter(|m| m.voter).count();
     out.gauge("warren_raft_voters", "Voters of the metadata group", voters);
     let has_lease = u8::from(status.has_lease);
@@ -469,7 +499,7 @@ fn group(out: &mut Exposition, node: &Node) {
 }
 
 /// How long commits take.
-fn commits(out: &mut Exposition, node: &Node) {
+fn write_commit_latency(out: &mut Exposition, node: &Node) {
     let name = "warren_commit_seconds";
     let help = "From the proposal until it is committed and applied: of changes that clients asked of this node (metadata), until every node that may route has made them; of entries of the shards that this node leads (shards)";
     out.family(name, "histogram", help);
@@ -479,10 +509,10 @@ fn commits(out: &mut Exposition, node: &Node) {
 }
 
 /// The groups of the shards that this node has replicas of, under the names that RabbitMQ has for the groups of quorum queues: sums over them.
-fn shards(out: &mut Exposition, node: &Node) {
+fn write_shard_replicas(out: &mut Exposition, node: &Node) {
     let all = {
         let table = node.metadata().table().read();
-        node.ownership(&table).shards()
+        node.queue_leaders(&table).shards()
     };
     let of_shard = |shard| node.shard_status(ShardId(shard));
     let groups: Vec<ShardStatus> = (0..all).filter_map(of_shard).collect();
@@ -510,9 +540,9 @@ fn shards(out: &mut Exposition, node: &Node) {
             |s| s.last_log.unwrap_or(0),
         ),
     ];
-    for (name, help, of) in families {
-        out.family(name, kind_of(name), help);
-        out.sample(name, &[], groups.iter().map(of).sum::<u64>());
+    for (name, help, value_of) in families {
+        out.family(name, metric_type(name), help);
+        out.sample(name, &[], groups.iter().map(value_of).sum::<u64>());
     }
     let name = "warren_shard_groups";
     out.gauge(name, "Shards that this node has a replica of", groups.len());
@@ -532,21 +562,23 @@ fn shards(out: &mut Exposition, node: &Node) {
 }
 
 /// This node's queues one by one, as many as the configuration allows.
-pub(crate) async fn per_object(State(node): Shared) -> Result<Response, Error> {
-    let most = node.config().settings.metrics_objects_max;
-    if most == 0 {
+pub(crate) async fn per_object(State(node): NodeState) -> Result<Response, Error> {
+    let limit = node.config().settings.metrics_objects_max;
+    if limit == 0 {
         return Err(Error::not_found(
             "metrics of single queues are off: set http.metrics_objects_max to how many may be shown",
         ));
     }
-    let counted = node.operators().own_queue_counts().await;
-    let unused = unused_queues(&node, |id| counted.contains_key(id)).await;
-    let mut named: Vec<(String, String, Counts, QueueStats)> = Vec::new();
+    let queue_counts = node.admin().local_queue_counts().await;
+    let unused = unused_queues(&node, |id| queue_counts.contains_key(id)).await;
+    let mut named: Vec<(String, String, MessageCounts, QueueStats)> = Vec::new();
     // Queues in use come first where not all may be shown.
-    let nothing = Default::default();
-    let all = counted.iter().chain(unused.iter().map(|id| (id, &nothing)));
-    let all: Vec<_> = all.take(most).collect();
-    for chunk in all.chunks(CHUNK) {
+    let empty_counts = Default::default();
+    let all = queue_counts
+        .iter()
+        .chain(unused.iter().map(|id| (id, &empty_counts)));
+    let all: Vec<_> = all.take(limit).collect();
+    for chunk in all.chunks(CHUNK_SIZE) {
         let table = node.metadata().table().read();
         named.extend(chunk.iter().filter_map(|(id, (counts, stats))| {
             let queue = table.queue_by_id(**id)?;
@@ -554,12 +586,12 @@ pub(crate) async fn per_object(State(node): Shared) -> Result<Response, Error> {
         }));
     }
     let mut out = Exposition::default();
-    identity(&mut out, &node, "per-object");
-    crate::queue_details::each(
+    write_identity(&mut out, &node, "per-object");
+    crate::queue_details::write_per_queue_metrics(
         &mut out,
         named.iter().map(|(v, q, _, stats)| (&**v, &**q, stats)),
     );
-    let gauges: [Family<Counts, u64>; 5] = [
+    let gauges: [Family<MessageCounts, u64>; 5] = [
         (
             "rabbitmq_queue_messages_ready",
             "Messages that wait for a consumer",
@@ -582,13 +614,17 @@ pub(crate) async fn per_object(State(node): Shared) -> Result<Response, Error> {
             c.consumers.into()
         }),
     ];
-    for (name, help, of) in gauges {
+    for (name, help, value_of) in gauges {
         out.family(name, "gauge", help);
         for (vhost, queue, counts, _) in &named {
-            out.sample(name, &[("vhost", vhost), ("queue", queue)], of(counts));
+            out.sample(
+                name,
+                &[("vhost", vhost), ("queue", queue)],
+                value_of(counts),
+            );
         }
     }
-    for (ours, name, help) in [
+    for (internal_name, name, help) in [
         (
             "publish",
             "warren_queue_messages_published_total",
@@ -612,13 +648,16 @@ pub(crate) async fn per_object(State(node): Shared) -> Result<Response, Error> {
     ] {
         out.family(name, "counter", help);
         for (vhost, queue, _, stats) in &named {
-            let total = stats.messages().get(ours).map_or(0, |rated| rated.total);
+            let total = stats
+                .messages()
+                .get(internal_name)
+                .map_or(0, |rated| rated.total);
             out.sample(name, &[("vhost", vhost), ("queue", queue)], total);
         }
     }
-    let left_out = (counted.len() + unused.len()).saturating_sub(most);
+    let omitted = (queue_counts.len() + unused.len()).saturating_sub(limit);
     let name = "warren_metrics_objects_left_out";
-    out.gauge(name, "Queues beyond http.metrics_objects_max", left_out);
+    out.gauge(name, "Queues beyond http.metrics_objects_max", omitted);
     Ok(out.into_response())
 }
 
@@ -627,16 +666,16 @@ async fn unused_queues(node: &Node, is_used: impl Fn(&QueueId) -> bool + Sync) -
     let (ownership, vhosts) = {
         let table = node.metadata().table().read();
         let vhosts: Vec<String> = table.vhosts().map(str::to_owned).collect();
-        (node.ownership(&table), vhosts)
+        (node.queue_leaders(&table), vhosts)
     };
     let mut unused = Vec::new();
     for vhost in &vhosts {
-        let look = |queue: &warren_routing::QueueView<'_>| {
-            if ownership.of_place(queue.place) == Some(node.id()) && !is_used(&queue.id) {
+        let visit = |queue: &warren_routing::QueueView<'_>| {
+            if ownership.leader_of(queue.place) == Some(node.id()) && !is_used(&queue.id) {
                 unused.push(queue.id);
             }
         };
-        crate::queues::for_each(node, vhost, look).await;
+        crate::queues::for_each(node, vhost, visit).await;
     }
     unused
 }

@@ -4,15 +4,15 @@
 //! made up.
 
 use crate::error::Error;
-use crate::extract::{Names, Parameters};
+use crate::extract::{PathParams, QueryParams};
 use crate::listing::Listing;
 use crate::overview::listener;
-use crate::{PEERS_DEADLINE, Shared, stats};
+use crate::{NodeState, PEER_TIMEOUT, stats};
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use warren_node::{Node, NodeInfo, Observed};
+use warren_node::{Node, NodeInfo, NodeResponses};
 use warren_routing::{NodeRecord, Table};
 
 /// The exchange types that can be declared.
@@ -36,48 +36,47 @@ pub(crate) fn exchange_types() -> Value {
 }
 
 fn auth_mechanisms() -> Value {
-    json!(
-        AUTH_MECHANISMS
-            .map(|(name, what)| json!({"name": name, "description": what, "enabled": true}))
-    )
+    json!(AUTH_MECHANISMS.map(
+        |(name, description)| json!({"name": name, "description": description, "enabled": true})
+    ))
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
-    parameters: Parameters,
+    State(node): NodeState,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let listing = Listing::new(&parameters)?;
-    let observed = node.operators().processes(PEERS_DEADLINE).await;
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
     let mut members: Vec<&NodeRecord> = table.nodes().collect();
     members.sort_by_key(|member| &member.name);
     let rows = members
         .iter()
-        .map(|member| described(member, &table, &observed));
+        .map(|member| node_json(member, &table, &reports));
     let rows = rows.collect();
     drop(table);
-    Ok(Json(listing.of_rows(rows)?))
+    Ok(Json(listing.apply(rows)?))
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Names(name): Names<String>,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
-    let observed = node.operators().processes(PEERS_DEADLINE).await;
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
-    let member = named(&table, &name)?;
-    Ok(Json(described(member, &table, &observed)))
+    let member = find_node(&table, &name)?;
+    Ok(Json(node_json(member, &table, &reports)))
 }
 
 /// How much memory a node takes, as far as it is known what for.
 pub(crate) async fn memory(
-    State(node): Shared,
-    Names(name): Names<String>,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
-    let process = process(&node, &name).await?;
+    let process = fetch_process_info(&node, &name).await?;
     let memory = process.map(|process| {
         let used = process.memory_used;
-        let mut memory = broken_down(
+        let mut memory = memory_breakdown(
             process.queued_bytes,
             used.saturating_sub(process.queued_bytes),
         );
@@ -85,30 +84,34 @@ pub(crate) async fn memory(
         memory["total"] = json!({"rss": used, "allocated": used, "erlang": used});
         memory
     });
-    Ok(Json(json!({"memory": memory.unwrap_or_else(unknown)})))
+    Ok(Json(
+        json!({"memory": memory.unwrap_or_else(not_available)}),
+    ))
 }
 
 /// The same in percent of all of it.
 pub(crate) async fn relative_memory(
-    State(node): Shared,
-    Names(name): Names<String>,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
-    let process = process(&node, &name).await?;
+    let process = fetch_process_info(&node, &name).await?;
     let memory = process.map(|process| {
         let percent = process.queued_bytes * 100 / process.memory_used.max(1);
         // As in RabbitMQ, what is there is not told as nothing.
-        let least = u64::from(process.queued_bytes > 0);
-        let percent = percent.clamp(least, 100);
-        let mut memory = broken_down(percent, 100 - percent);
+        let min_percent = u64::from(process.queued_bytes > 0);
+        let percent = percent.clamp(min_percent, 100);
+        let mut memory = memory_breakdown(percent, 100 - percent);
         memory["total"] = json!(100);
         memory
     });
-    Ok(Json(json!({"memory": memory.unwrap_or_else(unknown)})))
+    Ok(Json(
+        json!({"memory": memory.unwrap_or_else(not_available)}),
+    ))
 }
 
 /// RabbitMQ's memory categories beside `binary`, which is messages, and `other_system`. Tools want
 /// each of them.
-const ELSEWHERE: [&str; 24] = [
+const UNUSED_MEMORY_CATEGORIES: [&str; 24] = [
     "connection_readers",
     "connection_writers",
     "connection_channels",
@@ -136,62 +139,62 @@ const ELSEWHERE: [&str; 24] = [
 ];
 
 /// Memory by what it is for.
-fn broken_down(messages: u64, others: u64) -> Value {
+fn memory_breakdown(messages: u64, others: u64) -> Value {
     let mut memory =
         json!({"queued_messages": messages, "binary": messages, "other_system": others});
-    for name in ELSEWHERE {
+    for name in UNUSED_MEMORY_CATEGORIES {
         memory[name] = json!(0);
     }
     memory
 }
 
-fn unknown() -> Value {
+fn not_available() -> Value {
     json!("not_available")
 }
 
 /// A node's report on its process, if it answers.
-async fn process(node: &Arc<Node>, name: &str) -> Result<Option<NodeInfo>, Error> {
-    let observed = node.operators().processes(PEERS_DEADLINE).await;
-    let id = named(&node.metadata().table().read(), name)?.id;
-    Ok(observed.of(id).cloned())
+async fn fetch_process_info(node: &Arc<Node>, name: &str) -> Result<Option<NodeInfo>, Error> {
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let id = find_node(&node.metadata().table().read(), name)?.id;
+    Ok(reports.get(id).cloned())
 }
 
-pub(crate) fn named<'a>(table: &'a Table, name: &str) -> Result<&'a NodeRecord, Error> {
-    let known = table.nodes().find(|member| member.name == name);
-    known.ok_or_else(|| Error::not_found(format!("no node '{name}' in the cluster")))
+pub(crate) fn find_node<'a>(table: &'a Table, name: &str) -> Result<&'a NodeRecord, Error> {
+    let found = table.nodes().find(|member| member.name == name);
+    found.ok_or_else(|| Error::not_found(format!("no node '{name}' in the cluster")))
 }
 
-pub(crate) fn id_of(node: &Node, name: &str) -> Result<warren_model::NodeId, Error> {
-    Ok(named(&node.metadata().table().read(), name)?.id)
+pub(crate) fn find_node_id(node: &Node, name: &str) -> Result<warren_model::NodeId, Error> {
+    Ok(find_node(&node.metadata().table().read(), name)?.id)
 }
 
-pub(crate) fn silent(name: &str) -> Error {
+pub(crate) fn unresponsive_node_error(name: &str) -> Error {
     Error::unavailable(format!("node '{name}' does not answer"))
 }
 
 /// Where a node's HTTP API is, as RabbitMQ tells it.
 pub(crate) fn contexts(member: Option<&NodeRecord>, process: &NodeInfo) -> Vec<Value> {
     let plain = member.map(|member| ("http", member.http.as_str()));
-    let more = process.listeners.iter();
-    let more = more.map(|(protocol, address)| (protocol.as_str(), address.as_str()));
-    let all = plain.into_iter().chain(more);
+    let extra = process.listeners.iter();
+    let extra = extra.map(|(protocol, address)| (protocol.as_str(), address.as_str()));
+    let all = plain.into_iter().chain(extra);
     let http = all.filter(|(protocol, _)| ["http", "https"].contains(protocol));
     let contexts = http.filter_map(|(protocol, address)| {
-        let place = listener("", protocol, address)?;
+        let endpoint = listener("", protocol, address)?;
         Some(json!({
             "description": "HTTP API",
             "path": "/",
             "protocol": protocol,
-            "ip": place["ip_address"],
-            "port": place["port"].to_string(),
+            "ip": endpoint["ip_address"],
+            "port": endpoint["port"].to_string(),
         }))
     });
     contexts.collect()
 }
 
 /// A node as the table knows it, and what it says of itself if it answers: one that does not is not running, whatever the table says.
-fn described(member: &NodeRecord, table: &Table, observed: &Observed<NodeInfo>) -> Value {
-    let process = observed.of(member.id);
+fn node_json(member: &NodeRecord, table: &Table, reports: &NodeResponses<NodeInfo>) -> Value {
+    let process = reports.get(member.id);
     let mut row = json!({
         "name": member.name,
         "type": "disc",
@@ -201,15 +204,15 @@ fn described(member: &NodeRecord, table: &Table, observed: &Observed<NodeInfo>) 
         "incarnation": member.incarnation.0,
     });
     if let Some(process) = process
-        && let (Some(row), Value::Object(more)) =
-            (row.as_object_mut(), of_process(member, table, process))
+        && let (Some(row), Value::Object(fields)) =
+            (row.as_object_mut(), process_json(member, table, process))
     {
-        row.extend(more);
+        row.extend(fields);
     }
     row
 }
 
-fn of_process(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value {
+fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value {
     let mut row = json!({
         "uptime": process.uptime_ms,
         "os_pid": process.os_pid.to_string(),
@@ -235,21 +238,21 @@ fn of_process(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value {
         "auth_mechanisms": auth_mechanisms(),
         "applications": [{"name": "warren", "description": "Warren", "version": process.version}],
         "contexts": contexts(Some(member), process),
-        "cluster_links": links(member, table, process),
+        "cluster_links": peer_links_json(member, table, process),
         "queued_bytes": process.queued_bytes,
         "queued_bytes_limit": process.queued_bytes_limit,
         "connections": process.connections,
         "serves_clients": process.serves,
-        "message_stats": stats::described(&process.stats),
+        "message_stats": stats::message_stats_json(&process.stats),
     });
     if let Some(free) = process.disk_free {
         row["disk_free"] = json!(free);
     }
-    if let Some(folder) = &process.files.data_dir {
-        row["db_dir"] = json!(folder);
+    if let Some(directory) = &process.files.data_dir {
+        row["db_dir"] = json!(directory);
     }
-    if let Some(most) = process.threads_total {
-        row["proc_total"] = json!(most);
+    if let Some(limit) = process.threads_total {
+        row["proc_total"] = json!(limit);
     }
     row
 }
@@ -262,16 +265,17 @@ pub(crate) fn memory_limit(process: &NodeInfo) -> u64 {
 }
 
 /// The links to other nodes, at whose addresses both ends listen.
-fn links(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Vec<Value> {
-    let end = |of: Option<&NodeRecord>| {
-        let place = of.and_then(|of| listener("", "clustering", &of.address));
-        place.map_or((Value::Null, Value::Null), |place| {
-            (place["ip_address"].clone(), place["port"].clone())
+fn peer_links_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Vec<Value> {
+    let endpoint_of = |record: Option<&NodeRecord>| {
+        let endpoint = record.and_then(|record| listener("", "clustering", &record.address));
+        endpoint.map_or((Value::Null, Value::Null), |endpoint| {
+            (endpoint["ip_address"].clone(), endpoint["port"].clone())
         })
     };
-    let (sock_addr, sock_port) = end(Some(member));
-    let described = process.links.iter().map(|link| {
-        let (peer_addr, peer_port) = end(table.nodes().find(|other| other.name == link.peer));
+    let (sock_addr, sock_port) = endpoint_of(Some(member));
+    let rows = process.links.iter().map(|link| {
+        let (peer_addr, peer_port) =
+            endpoint_of(table.nodes().find(|other| other.name == link.peer));
         json!({
             "name": link.peer,
             "peer_addr": peer_addr,
@@ -283,5 +287,5 @@ fn links(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Vec<Value> {
             "stats": {"recv_bytes": link.received_bytes, "send_bytes": link.sent_bytes},
         })
     });
-    described.collect()
+    rows.collect()
 }

@@ -2,60 +2,62 @@
 
 use crate::access::Access;
 use crate::error::Error;
-use crate::extract::Body;
-use crate::growth::{Growth, Object};
-use crate::{CHUNK, PEERS_DEADLINE, Shared, change, check_name, connections, nodes, stats};
+use crate::extract::JsonBody;
+use crate::growth::{GrowthTracker, RateScope};
+use crate::{
+    CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name, connections, nodes, propose_change, stats,
+};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use warren_model::Command;
-use warren_node::{CLUSTER_NAME, MessageStats, NodeInfo, Observed, add_stats};
+use warren_node::{CLUSTER_NAME, MessageStats, NodeInfo, NodeResponses, add_stats};
 use warren_routing::{NodeRecord, Table};
 
 /// The cluster's overview, as far as the user may see it. Totals of messages are those of the
 /// owners that answered; the others are named.
 pub(crate) async fn overview(
-    State(node): Shared,
-    Extension(growth): Extension<Growth>,
+    State(node): NodeState,
+    Extension(growth): Extension<GrowthTracker>,
     Extension(access): Extension<Access>,
 ) -> Json<Value> {
-    let (counts, observed, (connections, channels)) = tokio::join!(
-        node.operators().queue_counts(None, PEERS_DEADLINE),
-        node.operators().processes(PEERS_DEADLINE),
+    let (counts, reports, (connections, channels)) = tokio::join!(
+        node.admin().queue_counts(None, PEER_TIMEOUT),
+        node.admin().processes(PEER_TIMEOUT),
         connections::totals(&node, &access),
     );
     let cluster_name = node.cluster_name();
-    let vhosts = access.known_vhosts(&node.metadata().table().read());
+    let vhosts = access.visible_vhosts(&node.metadata().table().read());
     let (mut ready, mut unacked, mut consumers) = (0, 0, 0);
     let mut stats = MessageStats::new();
-    let silent = counts.silent;
+    let unresponsive = counts.unresponsive;
     let mut counts = counts.queues.iter().peekable();
     while counts.peek().is_some() {
         // Some at a time: whoever applies an entry waits for the table.
         let table = node.metadata().table().read();
-        for (id, (count, of_queue)) in counts.by_ref().take(CHUNK) {
+        for (id, (count, queue_stats)) in counts.by_ref().take(CHUNK_SIZE) {
             let queue = table.queue_by_id(*id);
             if queue.is_some_and(|queue| vhosts.iter().any(|vhost| vhost == queue.vhost)) {
                 ready += count.ready;
                 unacked += count.unacked;
                 consumers += u64::from(count.consumers);
                 if !access.is_monitor() {
-                    add_stats(&mut stats, &of_queue.messages());
+                    add_stats(&mut stats, &queue_stats.messages());
                 }
             }
         }
     }
     let table = node.metadata().table().read();
     let mut churn = MessageStats::new();
-    for (_, process) in &observed.answers {
+    for (_, process) in &reports.responses {
         add_stats(&mut churn, &process.churn);
         if access.is_monitor() {
             add_stats(&mut stats, &process.stats);
         }
     }
-    let silent = silent
+    let unresponsive = unresponsive
         .iter()
         .filter_map(|id| table.node(*id))
         .map(|member| member.name.as_str());
@@ -68,8 +70,8 @@ pub(crate) async fn overview(
         "node": node.name(),
         "rates_mode": "basic",
         "exchange_types": nodes::exchange_types(),
-        "message_stats": stats::described(&stats),
-        "churn_rates": stats::described(&churn),
+        "message_stats": stats::message_stats_json(&stats),
+        "churn_rates": stats::message_stats_json(&churn),
         "object_totals": {
             "connections": connections,
             "channels": channels,
@@ -78,14 +80,15 @@ pub(crate) async fn overview(
             "consumers": consumers,
         },
         "queue_totals": {"messages": ready + unacked, "messages_ready": ready, "messages_unacknowledged": unacked},
-        "silent_nodes": silent.collect::<Vec<_>>(),
+        "silent_nodes": unresponsive.collect::<Vec<_>>(),
     });
-    let seen = Object::Overview(access.name.clone());
-    for (field, details) in growth.details(seen, [ready, unacked], Instant::now()) {
+    let scope = RateScope::Overview(access.name.clone());
+    for (field, details) in growth.record_and_compute_rates(scope, [ready, unacked], Instant::now())
+    {
         overview["queue_totals"][field] = json!(details);
     }
     if access.is_monitor() {
-        let (listeners, contexts) = addresses(&table, &observed);
+        let (listeners, contexts) = addresses(&table, &reports);
         overview["listeners"] = listeners.into();
         overview["contexts"] = contexts.into();
     }
@@ -93,11 +96,11 @@ pub(crate) async fn overview(
 }
 
 /// Where the nodes listen that answer, and where their HTTP APIs are.
-fn addresses(table: &Table, observed: &Observed<NodeInfo>) -> (Vec<Value>, Vec<Value>) {
-    let is_up = |member: &&NodeRecord| member.up && observed.has_answered(member.id);
-    let mut known: Vec<Value> = table.nodes().filter(is_up).flat_map(listeners).collect();
+fn addresses(table: &Table, reports: &NodeResponses<NodeInfo>) -> (Vec<Value>, Vec<Value>) {
+    let is_up = |member: &&NodeRecord| member.up && reports.has_responded(member.id);
+    let mut all_listeners: Vec<Value> = table.nodes().filter(is_up).flat_map(listeners).collect();
     let mut contexts = Vec::new();
-    for (id, process) in &observed.answers {
+    for (id, process) in &reports.responses {
         let name = table.node(*id).map_or("", |member| member.name.as_str());
         let of_node = nodes::contexts(table.node(*id), process).into_iter();
         contexts.extend(of_node.map(|mut context| {
@@ -105,9 +108,10 @@ fn addresses(table: &Table, observed: &Observed<NodeInfo>) -> (Vec<Value>, Vec<V
             context
         }));
         let of_node = process.listeners.iter();
-        known.extend(of_node.filter_map(|(protocol, address)| listener(name, protocol, address)));
+        all_listeners
+            .extend(of_node.filter_map(|(protocol, address)| listener(name, protocol, address)));
     }
-    (known, contexts)
+    (all_listeners, contexts)
 }
 
 pub(crate) fn listener(node: &str, protocol: &str, address: &str) -> Option<Value> {
@@ -130,18 +134,21 @@ pub(crate) fn listeners(member: &NodeRecord) -> impl Iterator<Item = Value> + us
 }
 
 /// The cluster's name.
-pub(crate) async fn cluster_name(State(node): Shared) -> Json<Value> {
+pub(crate) async fn cluster_name(State(node): NodeState) -> Json<Value> {
     Json(json!({"name": node.cluster_name()}))
 }
 
 /// Gives the cluster another name, on all nodes.
-pub(crate) async fn rename_cluster(State(node): Shared, body: Body) -> Result<StatusCode, Error> {
-    let name = body.text("name")?;
+pub(crate) async fn rename_cluster(
+    State(node): NodeState,
+    body: JsonBody,
+) -> Result<StatusCode, Error> {
+    let name = body.required_str("name")?;
     check_name("name of the cluster", name)?;
     let command = Command::PutGlobalParameter {
         name: CLUSTER_NAME.into(),
         value: json!(name).to_string(),
     };
-    change(&node, command).await?;
+    propose_change(&node, command).await?;
     Ok(StatusCode::NO_CONTENT)
 }

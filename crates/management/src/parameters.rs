@@ -7,9 +7,9 @@
 
 use crate::access::Access;
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::policies::{Kind, Origin};
-use crate::{Shared, change, check_name, limits, listing, policies, put_status, vhosts};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::policies::{PolicyKind, PolicySource};
+use crate::{NodeState, check_name, limits, listing, policies, propose_change, put_status, vhosts};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -22,7 +22,7 @@ use warren_routing::Table;
 /// Policies are parameters in RabbitMQ, and cannot be reached as such there.
 const POLICY_COMPONENT: &str = "policy";
 
-pub(crate) fn described((parameter, value): (&ParameterKey, &str)) -> Value {
+pub(crate) fn parameter_json((parameter, value): (&ParameterKey, &str)) -> Value {
     // It was made from JSON.
     let value: Value = serde_json::from_str(value).unwrap_or_default();
     json!({
@@ -34,10 +34,10 @@ pub(crate) fn described((parameter, value): (&ParameterKey, &str)) -> Value {
 }
 
 /// The commands that set the parameter that a row describes.
-pub(crate) fn read(
+pub(crate) fn parse_parameter(
     parameter: ParameterKey,
-    origin: Origin,
-    body: &Body,
+    origin: PolicySource,
+    body: &JsonBody,
 ) -> Result<Vec<Command>, Error> {
     let value = body.0.get("value");
     let value = value.ok_or_else(|| Error::bad_request("key_missing: value"))?;
@@ -55,14 +55,19 @@ pub(crate) fn read(
         vhosts::COMPONENT => Err(Error::bad_request(
             "what is said of a virtual host is set under /api/vhosts, not as a parameter",
         )),
-        limits::COMPONENT => limits::read_parameter(vhost, value),
+        limits::COMPONENT => limits::parse_limits_parameter(vhost, value),
         policies::OPERATOR_COMPONENT => {
             let Value::Object(fields) = value else {
                 return Err(Error::bad_request("its value must be an object"));
             };
-            let fields = Body(fields.clone());
-            let policy =
-                policies::read(Kind::Operator, origin, vhost.clone(), name.clone(), &fields)?;
+            let fields = JsonBody(fields.clone());
+            let policy = policies::parse_policy(
+                PolicyKind::Operator,
+                origin,
+                vhost.clone(),
+                name.clone(),
+                &fields,
+            )?;
             Ok(vec![Command::PutPolicy(policy)])
         }
         _ => Ok(vec![Command::PutParameter {
@@ -73,9 +78,11 @@ pub(crate) fn read(
 }
 
 /// The commands that take a parameter away.
-fn clear(parameter: ParameterKey) -> Result<Vec<Command>, Error> {
+fn delete_commands(parameter: ParameterKey) -> Result<Vec<Command>, Error> {
     match parameter.component.as_str() {
-        limits::COMPONENT => limits::read_parameter(&parameter.vhost, &Value::Object(Map::new())),
+        limits::COMPONENT => {
+            limits::parse_limits_parameter(&parameter.vhost, &Value::Object(Map::new()))
+        }
         policies::OPERATOR_COMPONENT => Ok(vec![Command::DeletePolicy {
             vhost: parameter.vhost,
             operator: true,
@@ -86,26 +93,26 @@ fn clear(parameter: ParameterKey) -> Result<Vec<Command>, Error> {
 }
 
 /// All parameters of a virtual host.
-pub(crate) fn rows(table: &Table, vhost: &str) -> Vec<Value> {
+pub(crate) fn parameter_rows(table: &Table, vhost: &str) -> Vec<Value> {
     let operator = table.policies(vhost, true).map(policies::as_parameter);
     let others = table.parameters(vhost);
     let others = others.filter(|(parameter, _)| parameter.component != vhosts::COMPONENT);
     operator
         .chain(limits::as_parameter(table, vhost))
-        .chain(others.map(described))
+        .chain(others.map(parameter_json))
         .collect()
 }
 
-fn listed(
+fn list_parameters(
     node: &Node,
     access: &Access,
     component: Option<&str>,
     vhost: Option<&str>,
-    parameters: &Parameters,
+    parameters: &QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(node, parameters, |table| {
-        let vhosts = access.vhosts(table, vhost);
-        let all = vhosts.iter().flat_map(|vhost| rows(table, vhost));
+    listing::list_from_table(node, parameters, |table| {
+        let vhosts = access.listed_vhosts(table, vhost);
+        let all = vhosts.iter().flat_map(|vhost| parameter_rows(table, vhost));
         let of_component =
             |row: &Value| component.is_none_or(|component| row["component"] == component);
         Ok(all.filter(of_component).collect())
@@ -113,39 +120,39 @@ fn listed(
 }
 
 pub(crate) async fn list_all(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listed(&node, &access, None, None, &parameters)
+    list_parameters(&node, &access, None, None, &parameters)
 }
 
-pub(crate) async fn of_component(
-    State(node): Shared,
+pub(crate) async fn list_by_component(
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(component): Names<String>,
-    parameters: Parameters,
+    PathParams(component): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listed(&node, &access, Some(&component), None, &parameters)
+    list_parameters(&node, &access, Some(&component), None, &parameters)
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names((component, vhost)): Names<(String, String)>,
-    parameters: Parameters,
+    PathParams((component, vhost)): PathParams<(String, String)>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listed(&node, &access, Some(&component), Some(&vhost), &parameters)
+    list_parameters(&node, &access, Some(&component), Some(&vhost), &parameters)
 }
 
 /// The parameter of a path.
-fn found(table: &Table, parameter: &ParameterKey) -> Option<Value> {
-    rows(table, &parameter.vhost)
+fn find_parameter(table: &Table, parameter: &ParameterKey) -> Option<Value> {
+    parameter_rows(table, &parameter.vhost)
         .into_iter()
         .find(|row| row["component"] == *parameter.component && row["name"] == *parameter.name)
 }
 
-fn key((component, vhost, name): (String, String, String)) -> ParameterKey {
+fn parameter_key((component, vhost, name): (String, String, String)) -> ParameterKey {
     ParameterKey {
         vhost,
         component,
@@ -154,57 +161,61 @@ fn key((component, vhost, name): (String, String, String)) -> ParameterKey {
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Names(names): Names<(String, String, String)>,
+    State(node): NodeState,
+    PathParams(names): PathParams<(String, String, String)>,
 ) -> Result<Json<Value>, Error> {
-    let parameter = key(names);
+    let parameter = parameter_key(names);
     let table = node.metadata().table().read();
-    found(&table, &parameter)
+    find_parameter(&table, &parameter)
         .map(Json)
-        .ok_or_else(|| none(&parameter))
+        .ok_or_else(|| parameter_not_found(&parameter))
 }
 
 /// Refuses policymakers what is administrators' under another path, and says whether the parameter
 /// is there.
-fn known(node: &Node, access: &Access, parameter: &ParameterKey) -> Result<bool, Error> {
+fn authorize_and_check_exists(
+    node: &Node,
+    access: &Access,
+    parameter: &ParameterKey,
+) -> Result<bool, Error> {
     if [limits::COMPONENT, policies::OPERATOR_COMPONENT].contains(&parameter.component.as_str()) {
-        access.administrator()?;
+        access.require_administrator()?;
     }
     let table = node.metadata().table().read();
-    Ok(found(&table, parameter).is_some())
+    Ok(find_parameter(&table, parameter).is_some())
 }
 
 /// Sets a parameter: 201 if it is new, 204 if not.
 pub(crate) async fn put(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(names): Names<(String, String, String)>,
-    body: Body,
+    PathParams(names): PathParams<(String, String, String)>,
+    body: JsonBody,
 ) -> Result<StatusCode, Error> {
-    let parameter = key(names);
-    let known = known(&node, &access, &parameter)?;
-    for command in read(parameter, Origin::Request, &body)? {
-        change(&node, command).await?;
+    let parameter = parameter_key(names);
+    let existed = authorize_and_check_exists(&node, &access, &parameter)?;
+    for command in parse_parameter(parameter, PolicySource::Request, &body)? {
+        propose_change(&node, command).await?;
     }
-    Ok(put_status(known))
+    Ok(put_status(existed))
 }
 
 pub(crate) async fn delete(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(names): Names<(String, String, String)>,
+    PathParams(names): PathParams<(String, String, String)>,
 ) -> Result<StatusCode, Error> {
-    let parameter = key(names);
-    if !known(&node, &access, &parameter)? {
-        return Err(none(&parameter));
+    let parameter = parameter_key(names);
+    if !authorize_and_check_exists(&node, &access, &parameter)? {
+        return Err(parameter_not_found(&parameter));
     }
-    for command in clear(parameter)? {
-        change(&node, command).await?;
+    for command in delete_commands(parameter)? {
+        propose_change(&node, command).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn none(parameter: &ParameterKey) -> Error {
+fn parameter_not_found(parameter: &ParameterKey) -> Error {
     Error::not_found(format!(
         "no parameter '{}' of component '{}' in vhost '{}'",
         parameter.name, parameter.component, parameter.vhost

@@ -1,8 +1,8 @@
 //! Permissions of users in virtual hosts.
 
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::{Shared, change, listing, put_status};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::{NodeState, listing, propose_change, put_status};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -12,7 +12,7 @@ use warren_model::command::Permission;
 use warren_node::Node;
 use warren_routing::{Pattern, Table};
 
-pub(crate) fn described(permission: &Permission) -> Value {
+pub(crate) fn permission_json(permission: &Permission) -> Value {
     let Permission {
         user,
         vhost,
@@ -24,74 +24,78 @@ pub(crate) fn described(permission: &Permission) -> Value {
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
-    parameters: Parameters,
+    State(node): NodeState,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(&node, &parameters, |table| {
-        Ok(table.permissions().map(described).collect())
+    listing::list_from_table(&node, &parameters, |table| {
+        Ok(table.permissions().map(permission_json).collect())
     })
 }
 
-pub(crate) async fn of_user(
-    State(node): Shared,
-    Names(user): Names<String>,
-    parameters: Parameters,
+pub(crate) async fn list_by_user(
+    State(node): NodeState,
+    PathParams(user): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(&node, &parameters, |table| {
-        check_ends(table, None, Some(&user))?;
+    listing::list_from_table(&node, &parameters, |table| {
+        check_vhost_and_user_exist(table, None, Some(&user))?;
         let of_user = |permission: &&Permission| permission.user == user;
-        Ok(table.permissions().filter(of_user).map(described).collect())
+        Ok(table
+            .permissions()
+            .filter(of_user)
+            .map(permission_json)
+            .collect())
     })
 }
 
-pub(crate) async fn of_vhost(
-    State(node): Shared,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+pub(crate) async fn list_by_vhost(
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(&node, &parameters, |table| {
-        check_ends(table, Some(&vhost), None)?;
+    listing::list_from_table(&node, &parameters, |table| {
+        check_vhost_and_user_exist(table, Some(&vhost), None)?;
         let of_vhost = |permission: &&Permission| permission.vhost == vhost;
         Ok(table
             .permissions()
             .filter(of_vhost)
-            .map(described)
+            .map(permission_json)
             .collect())
     })
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Names((vhost, user)): Names<(String, String)>,
+    State(node): NodeState,
+    PathParams((vhost, user)): PathParams<(String, String)>,
 ) -> Result<Json<Value>, Error> {
     let table = node.metadata().table().read();
-    check_ends(&table, Some(&vhost), Some(&user))?;
+    check_vhost_and_user_exist(&table, Some(&vhost), Some(&user))?;
     table
         .permission(&user, &vhost)
-        .map(|permission| Json(described(permission)))
-        .ok_or_else(|| none(&vhost, &user))
+        .map(|permission| Json(permission_json(permission)))
+        .ok_or_else(|| permission_not_found(&vhost, &user))
 }
 
 pub(crate) async fn put(
-    State(node): Shared,
-    Names((vhost, user)): Names<(String, String)>,
-    body: Body,
+    State(node): NodeState,
+    PathParams((vhost, user)): PathParams<(String, String)>,
+    body: JsonBody,
 ) -> Result<StatusCode, Error> {
-    let permission = read(user, vhost, &body)?;
-    let known = {
+    let permission = parse_permission(user, vhost, &body)?;
+    let existed = {
         let table = node.metadata().table().read();
-        check_ends(&table, Some(&permission.vhost), Some(&permission.user))?;
+        check_vhost_and_user_exist(&table, Some(&permission.vhost), Some(&permission.user))?;
         table
             .permission(&permission.user, &permission.vhost)
             .is_some()
     };
-    change(&node, Command::SetPermission(permission)).await?;
-    Ok(put_status(known))
+    propose_change(&node, Command::SetPermission(permission)).await?;
+    Ok(put_status(existed))
 }
 
 pub(crate) async fn delete(
-    State(node): Shared,
-    Names((vhost, user)): Names<(String, String)>,
+    State(node): NodeState,
+    PathParams((vhost, user)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     if node
         .metadata()
@@ -100,28 +104,32 @@ pub(crate) async fn delete(
         .permission(&user, &vhost)
         .is_none()
     {
-        return Err(none(&vhost, &user));
+        return Err(permission_not_found(&vhost, &user));
     }
-    change(&node, Command::ClearPermission { user, vhost }).await?;
+    propose_change(&node, Command::ClearPermission { user, vhost }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// The permission that a body describes.
-pub(crate) fn read(user: String, vhost: String, body: &Body) -> Result<Permission, Error> {
+pub(crate) fn parse_permission(
+    user: String,
+    vhost: String,
+    body: &JsonBody,
+) -> Result<Permission, Error> {
     Ok(Permission {
         user,
         vhost,
-        configure: pattern(body, "configure")?,
-        write: pattern(body, "write")?,
-        read: pattern(body, "read")?,
+        configure: required_pattern(body, "configure")?,
+        write: required_pattern(body, "write")?,
+        read: required_pattern(body, "read")?,
     })
 }
 
 /// The permissions that a user's body gives it, by virtual host.
-pub(crate) fn given_with_user(
+pub(crate) fn parse_user_permissions(
     node: &Node,
     user: &str,
-    body: &Body,
+    body: &JsonBody,
 ) -> Result<Vec<Permission>, Error> {
     let by_vhost = match body.0.get("permissions") {
         None | Some(Value::Null) => return Ok(Vec::new()),
@@ -132,22 +140,23 @@ pub(crate) fn given_with_user(
             )));
         }
     };
-    let one = |(vhost, patterns): (&String, &Value)| {
-        check_ends(&node.metadata().table().read(), Some(vhost), None)?;
+    let parse_entry = |(vhost, patterns): (&String, &Value)| {
+        check_vhost_and_user_exist(&node.metadata().table().read(), Some(vhost), None)?;
         let patterns = patterns.as_object().cloned().unwrap_or_default();
-        read(user.to_owned(), vhost.clone(), &Body(patterns)).map_err(|error| error.within(vhost))
+        parse_permission(user.to_owned(), vhost.clone(), &JsonBody(patterns))
+            .map_err(|error| error.with_context(vhost))
     };
-    by_vhost.iter().map(one).collect()
+    by_vhost.iter().map(parse_entry).collect()
 }
 
-fn none(vhost: &str, user: &str) -> Error {
+fn permission_not_found(vhost: &str, user: &str) -> Error {
     Error::not_found(format!(
         "user '{user}' has no permissions in vhost '{vhost}'"
     ))
 }
 
 /// Refuses a virtual host or a user that does not exist.
-pub(crate) fn check_ends(
+pub(crate) fn check_vhost_and_user_exist(
     table: &Table,
     vhost: Option<&str>,
     user: Option<&str>,
@@ -162,8 +171,8 @@ pub(crate) fn check_ends(
 }
 
 /// A regular expression that must be there and be one. An empty one matches nothing.
-fn pattern(body: &Body, key: &str) -> Result<String, Error> {
-    let text = body.text(key)?;
+fn required_pattern(body: &JsonBody, key: &str) -> Result<String, Error> {
+    let text = body.required_str(key)?;
     match Pattern::new(text) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(Error::bad_request(format!(

@@ -14,8 +14,8 @@ const SMALL: std::ops::Range<i128> = -(1 << 27)..1 << 27;
 const NIL: u32 = 2;
 
 /// The hash of a table that is not empty, with its entries in the order given.
-pub(crate) fn of_table(table: Table<'_>) -> u32 {
-    let mut hash = Hash(0);
+pub(crate) fn hash_table(table: Table<'_>) -> u32 {
+    let mut hash = Phash2(0);
     hash.table(table);
     hash.0
 }
@@ -38,9 +38,9 @@ impl Term {
     }
 }
 
-struct Hash(u32);
+struct Phash2(u32);
 
-impl Hash {
+impl Phash2 {
     fn table(&mut self, table: Table<'_>) {
         for (key, value) in table {
             self.feed(Term::Tuple, 3);
@@ -53,7 +53,7 @@ impl Hash {
     fn typed(&mut self, value: &Value<'_>) {
         self.atom(value.type_name());
         match *value {
-            Value::Bool(truth) => self.atom(if truth { "true" } else { "false" }),
+            Value::Bool(flag) => self.atom(if flag { "true" } else { "false" }),
             Value::Void => self.atom("undefined"),
             Value::I8(number) => self.integer(number.into()),
             Value::U8(number) => self.integer(number.into()),
@@ -118,26 +118,24 @@ impl Hash {
         }
         let (blocks, rest) = bytes.as_chunks::<12>();
         let start = [GOLDEN_RATIO, GOLDEN_RATIO, self.0];
-        let mut state = blocks
-            .iter()
-            .fold(start, |state, block| mixed(state, block));
+        let mut state = blocks.iter().fold(start, |state, block| mix(state, block));
         // The last word leaves its lowest byte to the length.
         let mut last = [0; 12];
         last[..rest.len()].copy_from_slice(rest);
         last[8..].rotate_right(1);
         state[2] = state[2].wrapping_add(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
-        self.0 = mixed(state, &last)[2];
+        self.0 = mix(state, &last)[2];
     }
 
     fn feed(&mut self, term: Term, bits: u64) {
-        self.0 = mixed([term.salt(), term.salt(), self.0], &bits.to_le_bytes())[2];
+        self.0 = mix([term.salt(), term.salt(), self.0], &bits.to_le_bytes())[2];
     }
 }
 
 /// One round of `lookup2`, after up to three words are added to the state.
-fn mixed(mut state: [u32; 3], bytes: &[u8]) -> [u32; 3] {
-    for (word, more) in state.iter_mut().zip(bytes.as_chunks::<4>().0) {
-        *word = word.wrapping_add(u32::from_le_bytes(*more));
+fn mix(mut state: [u32; 3], bytes: &[u8]) -> [u32; 3] {
+    for (word, input) in state.iter_mut().zip(bytes.as_chunks::<4>().0) {
+        *word = word.wrapping_add(u32::from_le_bytes(*input));
     }
     let [mut a, mut b, mut c] = state;
     for [first, second, third] in [[13, 8, 13], [12, 16, 5], [3, 10, 15]] {

@@ -5,8 +5,8 @@
 
 use crate::access::Access;
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::{Shared, arguments, change, check_name, effects, listing, put_status};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::{NodeState, arguments, check_name, effects, listing, propose_change, put_status};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
@@ -14,19 +14,19 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use warren_model::command::{ApplyTo, Policy};
 use warren_model::{Command, Definition};
-use warren_routing::{Effective, Pattern, QUEUE_VERSION};
+use warren_routing::{EffectivePolicy, Pattern, QUEUE_VERSION};
 
 /// The parameter component for operator policies in RabbitMQ's exports.
 pub(crate) const OPERATOR_COMPONENT: &str = "operator_policy";
 
 /// Which kind of policy a path is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum PolicyKind {
     Policy,
     Operator,
 }
 
-impl Kind {
+impl PolicyKind {
     pub(crate) fn path(self) -> &'static str {
         match self {
             Self::Policy => "policies",
@@ -41,7 +41,7 @@ impl Kind {
 
 /// Where a policy comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum PolicySource {
     /// Somebody makes it now.
     Request,
     /// An export, which may have keys that only earlier releases of RabbitMQ know, or that belong to its plugins: they are kept and have no effect.
@@ -50,7 +50,7 @@ pub(crate) enum Origin {
 
 /// The kind of value that a key takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Takes {
+enum ValueType {
     /// A whole number, from one to another.
     Number(i64, i64),
     /// Any number from 1 to 1000.
@@ -64,65 +64,69 @@ enum Takes {
 }
 
 /// A whole number from this on.
-const fn from(least: i64) -> Takes {
-    Takes::Number(least, i64::MAX)
+const fn at_least(min: i64) -> ValueType {
+    ValueType::Number(min, i64::MAX)
 }
 
 /// All keys, up to those of RabbitMQ 4.3, and whether operators may set them.
-const KEYS: [(&str, Takes, bool); 28] = [
-    ("alternate-exchange", Takes::Text, false),
-    ("message-ttl", from(0), true),
-    ("expires", from(1), true),
-    ("max-length", from(0), true),
-    ("max-length-bytes", from(0), true),
-    ("max-in-memory-length", from(0), true),
-    ("max-in-memory-bytes", from(0), true),
+const KEYS: [(&str, ValueType, bool); 28] = [
+    ("alternate-exchange", ValueType::Text, false),
+    ("message-ttl", at_least(0), true),
+    ("expires", at_least(1), true),
+    ("max-length", at_least(0), true),
+    ("max-length-bytes", at_least(0), true),
+    ("max-in-memory-length", at_least(0), true),
+    ("max-in-memory-bytes", at_least(0), true),
     // Any negative one means that there is no limit.
-    ("delivery-limit", from(i64::MIN), true),
-    ("target-group-size", from(1), true),
-    ("initial-cluster-size", from(0), false),
-    ("dead-letter-exchange", Takes::Text, false),
-    ("dead-letter-routing-key", Takes::Text, false),
+    ("delivery-limit", at_least(i64::MIN), true),
+    ("target-group-size", at_least(1), true),
+    ("initial-cluster-size", at_least(0), false),
+    ("dead-letter-exchange", ValueType::Text, false),
+    ("dead-letter-routing-key", ValueType::Text, false),
     (
         "dead-letter-strategy",
-        Takes::OneOf(&["at-most-once", "at-least-once"]),
+        ValueType::OneOf(&["at-most-once", "at-least-once"]),
         false,
     ),
     (
         "overflow",
-        Takes::OneOf(&["drop-head", "reject-publish", "reject-publish-dlx"]),
+        ValueType::OneOf(&["drop-head", "reject-publish", "reject-publish-dlx"]),
         true,
     ),
     (
         "queue-leader-locator",
-        Takes::OneOf(&["client-local", "balanced", "random", "least-leaders"]),
+        ValueType::OneOf(&["client-local", "balanced", "random", "least-leaders"]),
         false,
     ),
     (
         "queue-master-locator",
-        Takes::OneOf(&["client-local", "min-masters", "random"]),
+        ValueType::OneOf(&["client-local", "min-masters", "random"]),
         true,
     ),
-    ("queue-mode", Takes::OneOf(&["default", "lazy"]), false),
-    ("queue-version", Takes::QueueVersion, true),
-    ("consumer-timeout", from(0), true),
-    ("consumer-disconnected-timeout", from(0), true),
+    ("queue-mode", ValueType::OneOf(&["default", "lazy"]), false),
+    ("queue-version", ValueType::QueueVersion, true),
+    ("consumer-timeout", at_least(0), true),
+    ("consumer-disconnected-timeout", at_least(0), true),
     (
         "delayed-retry-type",
-        Takes::OneOf(&["all", "failed", "returned", "disabled"]),
+        ValueType::OneOf(&["all", "failed", "returned", "disabled"]),
         true,
     ),
-    ("delayed-retry-min", from(1), true),
-    ("delayed-retry-max", from(1), true),
-    ("delayed-retry-multiplier", Takes::Factor, true),
-    ("expiry", Takes::OneOf(&["head", "exact"]), true),
-    ("max-age", Takes::Text, false),
-    ("stream-max-segment-size-bytes", from(0), false),
-    ("stream-filter-size-bytes", Takes::Number(16, 255), false),
+    ("delayed-retry-min", at_least(1), true),
+    ("delayed-retry-max", at_least(1), true),
+    ("delayed-retry-multiplier", ValueType::Factor, true),
+    ("expiry", ValueType::OneOf(&["head", "exact"]), true),
+    ("max-age", ValueType::Text, false),
+    ("stream-max-segment-size-bytes", at_least(0), false),
+    (
+        "stream-filter-size-bytes",
+        ValueType::Number(16, 255),
+        false,
+    ),
 ];
 
 /// Keys of mirrored queues, which RabbitMQ had up to 3.13, of federation and of sharding begin so.
-const FOREIGN: [&str; 4] = [
+const UNSUPPORTED_KEY_PREFIXES: [&str; 4] = [
     "ha-",
     "federation-upstream",
     "shards-per-node",
@@ -138,17 +142,17 @@ const APPLY_TO: [(&str, ApplyTo); 6] = [
     ("streams", ApplyTo::Streams),
 ];
 
-fn apply_to(policy: &Policy) -> &'static str {
-    let known = APPLY_TO.iter().find(|(_, value)| *value == policy.apply_to);
-    known.map_or("all", |(name, _)| name)
+fn apply_to_name(policy: &Policy) -> &'static str {
+    let found = APPLY_TO.iter().find(|(_, value)| *value == policy.apply_to);
+    found.map_or("all", |(name, _)| name)
 }
 
-pub(crate) fn described(policy: &Policy) -> Value {
+pub(crate) fn policy_json(policy: &Policy) -> Value {
     json!({
         "vhost": policy.vhost,
         "name": policy.name,
         "pattern": policy.pattern,
-        "apply-to": apply_to(policy),
+        "apply-to": apply_to_name(policy),
         "definition": arguments::to_json(&policy.definition),
         "priority": policy.priority,
     })
@@ -162,7 +166,7 @@ pub(crate) fn as_parameter(policy: &Policy) -> Value {
         "name": policy.name,
         "value": {
             "pattern": policy.pattern,
-            "apply-to": apply_to(policy),
+            "apply-to": apply_to_name(policy),
             "definition": arguments::to_json(&policy.definition),
             "priority": policy.priority,
         },
@@ -171,15 +175,15 @@ pub(crate) fn as_parameter(policy: &Policy) -> Value {
 
 /// A row's fields on the policies that apply.
 #[derive(Serialize)]
-pub(crate) struct InRow<'a> {
+pub(crate) struct AppliedPolicies<'a> {
     policy: Option<&'a str>,
     operator_policy: Option<&'a str>,
     effective_policy_definition: Value,
 }
 
-impl<'a> InRow<'a> {
+impl<'a> AppliedPolicies<'a> {
     /// Nothing where none applies.
-    pub(crate) fn of(effective: &Effective<'a>) -> Option<Self> {
+    pub(crate) fn from_effective(effective: &EffectivePolicy<'a>) -> Option<Self> {
         if effective.policy.is_none() && effective.operator_policy.is_none() {
             return None;
         }
@@ -191,7 +195,7 @@ impl<'a> InRow<'a> {
     }
 
     /// Says it in a row that is a value already.
-    pub(crate) fn put(self, row: &mut Value) {
+    pub(crate) fn add_to(self, row: &mut Value) {
         row["policy"] = json!(self.policy);
         row["operator_policy"] = json!(self.operator_policy);
         row["effective_policy_definition"] = self.effective_policy_definition;
@@ -199,24 +203,26 @@ impl<'a> InRow<'a> {
 }
 
 /// The policy that a body describes.
-pub(crate) fn read(
-    kind: Kind,
-    origin: Origin,
+pub(crate) fn parse_policy(
+    kind: PolicyKind,
+    origin: PolicySource,
     vhost: String,
     name: String,
-    body: &Body,
+    body: &JsonBody,
 ) -> Result<Policy, Error> {
-    let pattern = body.text("pattern")?.to_owned();
+    let pattern = body.required_str("pattern")?.to_owned();
     if let Err(error) = Pattern::new(&pattern) {
         return Err(Error::bad_request(format!(
             "pattern is no regular expression: {error}"
         )));
     }
-    let given = body.optional_text("apply-to")?.unwrap_or("all");
-    let known = APPLY_TO.iter().find(|(known, _)| *known == given);
-    let (_, apply_to) = known.ok_or_else(|| {
+    let requested = body.optional_str("apply-to")?.unwrap_or("all");
+    let entry = APPLY_TO.iter().find(|(entry, _)| *entry == requested);
+    let (_, apply_to) = entry.ok_or_else(|| {
         let names = APPLY_TO.map(|(name, _)| name).join(", ");
-        Error::bad_request(format!("apply-to must be one of {names}, not '{given}'"))
+        Error::bad_request(format!(
+            "apply-to must be one of {names}, not '{requested}'"
+        ))
     })?;
     let priority = match body.0.get("priority") {
         None | Some(Value::Null) => 0,
@@ -246,53 +252,57 @@ pub(crate) fn read(
 }
 
 fn check_definition(
-    kind: Kind,
-    origin: Origin,
+    kind: PolicyKind,
+    origin: PolicySource,
     definition: &Map<String, Value>,
 ) -> Result<(), Error> {
     for (key, value) in definition {
-        if origin == Origin::Export && FOREIGN.iter().any(|prefix| key.starts_with(prefix)) {
+        if origin == PolicySource::Export
+            && UNSUPPORTED_KEY_PREFIXES
+                .iter()
+                .any(|prefix| key.starts_with(prefix))
+        {
             continue;
         }
-        let known = KEYS.iter().find(|(known, ..)| known == key);
-        let Some((_, takes, operator)) = known else {
+        let entry = KEYS.iter().find(|(entry, ..)| entry == key);
+        let Some((_, value_type, allowed_for_operators)) = entry else {
             return Err(Error::bad_request(format!(
                 "'{key}' is not recognised in a policy"
             )));
         };
-        if kind.is_operator() && !operator {
+        if kind.is_operator() && !allowed_for_operators {
             return Err(Error::bad_request(format!(
                 "'{key}' is not recognised in an operator policy"
             )));
         }
-        let (fits, wanted) = match takes {
-            Takes::Number(least, most) => (
+        let (is_valid, expected) = match value_type {
+            ValueType::Number(min, max) => (
                 value
                     .as_i64()
-                    .is_some_and(|number| (*least..=*most).contains(&number)),
-                match (*least, *most) {
+                    .is_some_and(|number| (*min..=*max).contains(&number)),
+                match (*min, *max) {
                     (i64::MIN, i64::MAX) => "a whole number".to_owned(),
-                    (_, i64::MAX) => format!("a whole number from {least} on"),
-                    _ => format!("a whole number from {least} to {most}"),
+                    (_, i64::MAX) => format!("a whole number from {min} on"),
+                    _ => format!("a whole number from {min} to {max}"),
                 },
             ),
-            Takes::Factor => (
+            ValueType::Factor => (
                 value.as_f64().is_some_and(|n| (1.0..=1000.0).contains(&n)),
                 "a number from 1 to 1000".to_owned(),
             ),
-            Takes::QueueVersion => (
-                *value == QUEUE_VERSION || origin == Origin::Export && *value == 1,
+            ValueType::QueueVersion => (
+                *value == QUEUE_VERSION || origin == PolicySource::Export && *value == 1,
                 QUEUE_VERSION.to_string(),
             ),
-            Takes::Text => (value.is_string(), "a text".to_owned()),
-            Takes::OneOf(texts) => (
+            ValueType::Text => (value.is_string(), "a text".to_owned()),
+            ValueType::OneOf(texts) => (
                 value.as_str().is_some_and(|text| texts.contains(&text)),
                 format!("one of {}", texts.join(", ")),
             ),
         };
-        if !fits {
+        if !is_valid {
             return Err(Error::bad_request(format!(
-                "{key} must be {wanted}, not {value}"
+                "{key} must be {expected}, not {value}"
             )));
         }
     }
@@ -300,79 +310,79 @@ fn check_definition(
 }
 
 pub(crate) async fn list_all(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Extension(kind): Extension<Kind>,
-    parameters: Parameters,
+    Extension(kind): Extension<PolicyKind>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listed(&node, &access, kind, None, &parameters)
+    list_policies(&node, &access, kind, None, &parameters)
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Extension(kind): Extension<Kind>,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+    Extension(kind): Extension<PolicyKind>,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listed(&node, &access, kind, Some(&vhost), &parameters)
+    list_policies(&node, &access, kind, Some(&vhost), &parameters)
 }
 
-fn listed(
+fn list_policies(
     node: &warren_node::Node,
     access: &Access,
-    kind: Kind,
+    kind: PolicyKind,
     vhost: Option<&str>,
-    parameters: &Parameters,
+    parameters: &QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(node, parameters, |table| {
-        let vhosts = access.vhosts(table, vhost);
+    listing::list_from_table(node, parameters, |table| {
+        let vhosts = access.listed_vhosts(table, vhost);
         let policies = vhosts
             .iter()
             .flat_map(|vhost| table.policies(vhost, kind.is_operator()));
-        Ok(policies.map(described).collect())
+        Ok(policies.map(policy_json).collect())
     })
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Extension(kind): Extension<Kind>,
-    Names((vhost, name)): Names<(String, String)>,
+    State(node): NodeState,
+    Extension(kind): Extension<PolicyKind>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<Json<Value>, Error> {
     let table = node.metadata().table().read();
     let found = table.policy(&vhost, kind.is_operator(), &name);
     found
-        .map(|policy| Json(described(policy)))
-        .ok_or_else(|| none(&vhost, &name))
+        .map(|policy| Json(policy_json(policy)))
+        .ok_or_else(|| policy_not_found(&vhost, &name))
 }
 
 /// Makes or replaces a policy: 201 if it is new, 204 if not. It applies from now on.
 pub(crate) async fn put(
-    State(node): Shared,
-    Extension(kind): Extension<Kind>,
-    Names((vhost, name)): Names<(String, String)>,
-    body: Body,
+    State(node): NodeState,
+    Extension(kind): Extension<PolicyKind>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
     check_name("name of the policy", &name)?;
-    let known = {
+    let existed = {
         let table = node.metadata().table().read();
         table.policy(&vhost, kind.is_operator(), &name).is_some()
     };
-    let policy = read(kind, Origin::Request, vhost, name, &body)?;
-    let told = effects::told(&Definition::Policy(policy.clone()));
-    change(&node, Command::PutPolicy(policy)).await?;
-    Ok((put_status(known), told))
+    let policy = parse_policy(kind, PolicySource::Request, vhost, name, &body)?;
+    let headers = effects::without_effect_header(&Definition::Policy(policy.clone()));
+    propose_change(&node, Command::PutPolicy(policy)).await?;
+    Ok((put_status(existed), headers))
 }
 
 pub(crate) async fn delete(
-    State(node): Shared,
-    Extension(kind): Extension<Kind>,
-    Names((vhost, name)): Names<(String, String)>,
+    State(node): NodeState,
+    Extension(kind): Extension<PolicyKind>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     {
         let table = node.metadata().table().read();
         if table.policy(&vhost, kind.is_operator(), &name).is_none() {
-            return Err(none(&vhost, &name));
+            return Err(policy_not_found(&vhost, &name));
         }
     }
     let operator = kind.is_operator();
@@ -381,10 +391,10 @@ pub(crate) async fn delete(
         operator,
         name,
     };
-    change(&node, delete).await?;
+    propose_change(&node, delete).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn none(vhost: &str, name: &str) -> Error {
+fn policy_not_found(vhost: &str, name: &str) -> Error {
     Error::not_found(format!("no policy '{name}' in vhost '{vhost}'"))
 }

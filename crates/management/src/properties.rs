@@ -9,25 +9,25 @@ use warren_protocol::{Properties, ShortStr, Table};
 
 /// The property list of a JSON object.
 pub(crate) fn encode(fields: &Map<String, Json>) -> Result<Vec<u8>, Error> {
-    let headers = headers(fields)?;
+    let headers = encode_headers(fields)?;
     let headers = match &headers {
         Some(entries) => Some(Table::parse(entries).map_err(|error| {
             Error::bad_request(format!("headers make no field table: {error}"))
         })?),
         None => None,
     };
-    let text = |name| text(fields, name);
+    let text = |name| short_str_field(fields, name);
     let properties = Properties {
         content_type: text("content_type")?,
         content_encoding: text("content_encoding")?,
         headers,
-        delivery_mode: number(fields, "delivery_mode")?,
-        priority: number(fields, "priority")?,
+        delivery_mode: integer_field(fields, "delivery_mode")?,
+        priority: integer_field(fields, "priority")?,
         correlation_id: text("correlation_id")?,
         reply_to: text("reply_to")?,
         expiration: text("expiration")?,
         message_id: text("message_id")?,
-        timestamp: number(fields, "timestamp")?,
+        timestamp: integer_field(fields, "timestamp")?,
         kind: text("type")?,
         user_id: text("user_id")?,
         app_id: text("app_id")?,
@@ -38,12 +38,12 @@ pub(crate) fn encode(fields: &Map<String, Json>) -> Result<Vec<u8>, Error> {
     Ok(list)
 }
 
-fn given<'a>(fields: &'a Map<String, Json>, name: &str) -> Option<&'a Json> {
+fn non_null_field<'a>(fields: &'a Map<String, Json>, name: &str) -> Option<&'a Json> {
     fields.get(name).filter(|value| !value.is_null())
 }
 
-fn headers(fields: &Map<String, Json>) -> Result<Option<Vec<u8>>, Error> {
-    match given(fields, "headers") {
+fn encode_headers(fields: &Map<String, Json>) -> Result<Option<Vec<u8>>, Error> {
+    match non_null_field(fields, "headers") {
         None => Ok(None),
         Some(Json::Object(headers)) => arguments::to_table(headers).map(Some),
         // PHP encodes an empty map so.
@@ -54,8 +54,11 @@ fn headers(fields: &Map<String, Json>) -> Result<Option<Vec<u8>>, Error> {
     }
 }
 
-fn text<'a>(fields: &'a Map<String, Json>, name: &str) -> Result<Option<ShortStr<'a>>, Error> {
-    match given(fields, name) {
+fn short_str_field<'a>(
+    fields: &'a Map<String, Json>,
+    name: &str,
+) -> Result<Option<ShortStr<'a>>, Error> {
+    match non_null_field(fields, name) {
         None => Ok(None),
         Some(Json::String(text)) => {
             crate::check_name(name, text)?;
@@ -67,8 +70,11 @@ fn text<'a>(fields: &'a Map<String, Json>, name: &str) -> Result<Option<ShortStr
     }
 }
 
-fn number<T: TryFrom<u64>>(fields: &Map<String, Json>, name: &str) -> Result<Option<T>, Error> {
-    let Some(value) = given(fields, name) else {
+fn integer_field<T: TryFrom<u64>>(
+    fields: &Map<String, Json>,
+    name: &str,
+) -> Result<Option<T>, Error> {
+    let Some(value) = non_null_field(fields, name) else {
         return Ok(None);
     };
     match value.as_u64().map(T::try_from) {
@@ -123,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn all_come_back() {
+    fn all_properties_round_trip() {
         let all = json!({
             "content_type": "text/plain", "content_encoding": "utf-8", "headers": {"n": 1, "s": "1", "l": [null, true]}, "delivery_mode": 2, "priority": 255,
             "correlation_id": "c", "reply_to": "r", "expiration": "60000", "message_id": "m", "timestamp": u64::MAX, "type": "t", "user_id": "guest",
@@ -135,13 +141,13 @@ mod tests {
     }
 
     #[test]
-    fn absent_unknown_and_empty() {
+    fn null_and_unknown_properties_are_ignored() {
         let odd = json!({"type": null, "mine": {}, "headers": []});
         assert_eq!(to_json(&list(odd).unwrap()), json!({"headers": {}}));
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn invalid_property_values_are_rejected() {
         for bad in [
             json!({"delivery_mode": "2"}),
             json!({"priority": 256}),

@@ -3,31 +3,36 @@
 
 use crate::access::Access;
 use crate::exposition::Exposition;
-use crate::listing::Fields;
-use crate::{PEERS_DEADLINE, Shared, arguments, checks};
+use crate::listing::FieldSink;
+use crate::{NodeState, PEER_TIMEOUT, arguments, checks};
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
-use warren_model::command::Place;
+use warren_model::command::QueueLocation;
 use warren_node::QueueStats;
 use warren_protocol::TableBuilder;
-use warren_queue::numbers::Details;
-use warren_routing::{QueueView, RuleSource, Table};
+use warren_queue::numbers::QueueGauges;
+use warren_routing::{QueueView, SettingSource, Table};
 
 /// A queue is idle after so long without traffic.
 const IDLE_MS: u64 = 5000;
 /// Queues that the health check names at most.
-const NAMED_MAX: usize = 100;
+const LISTED_QUEUES_MAX: usize = 100;
 
 /// Body bytes of the messages that are ready or held.
-fn message_bytes(details: &Details) -> u64 {
+fn message_bytes(details: &QueueGauges) -> u64 {
     details.ready_bytes + details.unacked_bytes
 }
 
 /// A queue's details, by RabbitMQ's names where it has them.
-pub(crate) fn put(place: Place, details: &Details, now_ms: u64, fields: &mut impl Fields) {
-    let is_stored = matches!(place, Place::Shard(_));
+pub(crate) fn put_details(
+    location: QueueLocation,
+    details: &QueueGauges,
+    now_ms: u64,
+    fields: &mut impl FieldSink,
+) {
+    let is_stored = matches!(location, QueueLocation::Shard(_));
     for (name, number) in [
         ("message_bytes", message_bytes(details)),
         ("message_bytes_ready", details.ready_bytes),
@@ -38,7 +43,7 @@ pub(crate) fn put(place: Place, details: &Details, now_ms: u64, fields: &mut imp
         ),
         ("memory", details.memory_bytes),
         ("messages_delayed", details.delayed),
-        ("messages_dead_lettering", details.dying),
+        ("messages_dead_lettering", details.dead_lettering),
         ("messages_parked", details.parked),
         ("oldest_message_age_ms", details.oldest_age_ms),
     ] {
@@ -65,25 +70,25 @@ fn timestamp(ms: u64) -> String {
 }
 
 /// A queue's rules, and where each comes from.
-pub(crate) fn rules(table: &Table, queue: &QueueView<'_>) -> Vec<Value> {
-    let described = |(key, value, source)| {
+pub(crate) fn settings_json(table: &Table, queue: &QueueView<'_>) -> Vec<Value> {
+    let setting_json = |(key, value, source)| {
         let value = arguments::to_json(TableBuilder::new().put(key, &value).as_table().as_bytes());
         let source = match source {
-            RuleSource::Argument => "argument",
-            RuleSource::Policy => "policy",
-            RuleSource::OperatorPolicy => "operator_policy",
+            SettingSource::Argument => "argument",
+            SettingSource::Policy => "policy",
+            SettingSource::OperatorPolicy => "operator_policy",
         };
         json!({"key": key, "value": value[key], "source": source})
     };
     table
-        .rule_sources(queue)
+        .setting_sources(queue)
         .into_iter()
-        .map(described)
+        .map(setting_json)
         .collect()
 }
 
 /// A gauge's name, its help, and its value for one queue.
-type Gauge = (&'static str, &'static str, fn(&Details) -> f64);
+type Gauge = (&'static str, &'static str, fn(&QueueGauges) -> f64);
 
 const OLDEST: &str = "warren_queue_oldest_message_age_seconds";
 const GAUGES: [Gauge; 5] = [
@@ -100,7 +105,7 @@ const GAUGES: [Gauge; 5] = [
     (
         "warren_queue_messages_dead_lettering",
         "Dead letters that their targets do not have yet",
-        |d| d.dying as f64,
+        |d| d.dead_lettering as f64,
     ),
     (
         "warren_queue_messages_parked",
@@ -115,12 +120,12 @@ const GAUGES: [Gauge; 5] = [
 ];
 
 /// The metrics of a node's queues together.
-pub(crate) fn summed<'a>(
+pub(crate) fn write_aggregated_metrics<'a>(
     out: &mut Exposition,
     queues: impl Iterator<Item = &'a QueueStats> + Clone,
 ) {
-    for (name, help, of) in GAUGES {
-        let together = if name == OLDEST {
+    for (name, help, value_of) in GAUGES {
+        let combine = if name == OLDEST {
             f64::max
         } else {
             |a, b| a + b
@@ -130,24 +135,24 @@ pub(crate) fn summed<'a>(
             help,
             queues
                 .clone()
-                .map(|stats| of(stats.details()))
-                .fold(0.0, together),
+                .map(|stats| value_of(stats.details()))
+                .fold(0.0, combine),
         );
     }
 }
 
 /// The metrics of each queue, by virtual host and name.
-pub(crate) fn each<'a>(
+pub(crate) fn write_per_queue_metrics<'a>(
     out: &mut Exposition,
     queues: impl Iterator<Item = (&'a str, &'a str, &'a QueueStats)> + Clone,
 ) {
-    for (name, help, of) in GAUGES {
+    for (name, help, value_of) in GAUGES {
         out.family(name, "gauge", help);
         for (vhost, queue, stats) in queues.clone() {
             out.sample(
                 name,
                 &[("vhost", vhost), ("queue", queue)],
-                of(stats.details()),
+                value_of(stats.details()),
             );
         }
     }
@@ -155,22 +160,19 @@ pub(crate) fn each<'a>(
 
 /// Fails while a queue that the user may know of has parked messages.
 pub(crate) async fn check_parked(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
 ) -> Response {
-    let counts = node
-        .operators()
-        .queue_counts(None, PEERS_DEADLINE / 2)
-        .await;
+    let counts = node.admin().queue_counts(None, PEER_TIMEOUT / 2).await;
     let table = node.metadata().table().read();
     let parked = counts.queues.iter().filter_map(|(id, (_, stats))| {
         let parked = Some(stats.details().parked).filter(|parked| *parked > 0)?;
         let queue = table
             .queue_by_id(*id)
-            .filter(|queue| access.enters(&table, queue.vhost))?;
+            .filter(|queue| access.can_access_vhost(&table, queue.vhost))?;
         Some(json!({"vhost": queue.vhost, "name": queue.name, "messages_parked": parked}))
     });
-    let queues: Vec<Value> = parked.take(NAMED_MAX).collect();
+    let queues: Vec<Value> = parked.take(LISTED_QUEUES_MAX).collect();
     if queues.is_empty() {
         return checks::ok();
     }
@@ -183,7 +185,7 @@ pub(crate) async fn check_parked(
 #[cfg(test)]
 mod tests {
     #[test]
-    fn times_are_written_as_rabbitmq_writes_them() {
+    fn timestamp_uses_rabbitmq_format() {
         assert_eq!(
             super::timestamp(1_709_168_523_004),
             "2024-02-29T01:02:03.004+00:00"

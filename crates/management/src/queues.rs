@@ -4,15 +4,15 @@
 //! only what they are sorted by is asked for.
 //! A queue without an owner that answers is listed with state `down` and without counts.
 
-use crate::access::{Access, Login};
-use crate::amqp::Client;
+use crate::access::{Access, HttpLogin};
+use crate::amqp::LocalClient;
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::growth::{self, Growth, Object};
-use crate::listing::{Chosen, Fields, Listing, Rows, Text, json};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::growth::{self, GrowthTracker, RateScope};
+use crate::listing::{FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response};
 use crate::{
-    CHANGE_DEADLINE, CHUNK, PEERS_DEADLINE, Shared, arguments, change_for, check_name, connections,
-    effects, policies, put_status, queue_details,
+    CHANGE_TIMEOUT, CHUNK_SIZE, NodeState, PEER_TIMEOUT, arguments, check_name, connections,
+    effects, policies, propose_if_permitted, put_status, queue_details,
 };
 use axum::Extension;
 use axum::extract::State;
@@ -20,81 +20,82 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use std::sync::Arc;
 use tokio::time::Instant;
-use warren_model::command::{DeclareQueue, Place};
-use warren_model::{Command, Definition, Outcome, QueueId, SessionId, ShardId};
-use warren_node::{Node, Ownership, QueueCounts};
+use warren_model::command::{DeclareQueue, QueueLocation};
+use warren_model::{Command, CommandOutcome, Definition, QueueId, SessionId, ShardId};
+use warren_node::{LeaderDirectory, Node, QueueCounts};
 use warren_routing::{NodeRecord, QueueView, Table};
 
-/// The fields of [`policies::InRow`].
-const POLICIES: [&str; 3] = ["policy", "operator_policy", "effective_policy_definition"];
+/// The fields of [`policy_routes::AppliedPolicies`].
+const POLICY_FIELDS: [&str; 3] = ["policy", "operator_policy", "effective_policy_definition"];
 
 pub(crate) async fn list_all(
-    State(node): Shared,
-    Extension(growth): Extension<Growth>,
+    State(node): NodeState,
+    Extension(growth): Extension<GrowthTracker>,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
+    parameters: QueryParams,
 ) -> Result<Response, Error> {
-    listed(&node, growth, &access, None, &parameters).await
+    list_queues(&node, growth, &access, None, &parameters).await
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
-    Extension(growth): Extension<Growth>,
+    State(node): NodeState,
+    Extension(growth): Extension<GrowthTracker>,
     Extension(access): Extension<Access>,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Response, Error> {
-    listed(&node, growth, &access, Some(&vhost), &parameters).await
+    list_queues(&node, growth, &access, Some(&vhost), &parameters).await
 }
 
-async fn listed(
+async fn list_queues(
     node: &Arc<Node>,
-    growth: Growth,
+    growth: GrowthTracker,
     access: &Access,
     vhost: Option<&str>,
-    parameters: &Parameters,
+    parameters: &QueryParams,
 ) -> Result<Response, Error> {
     let listing = Listing::new(parameters)?;
-    let detail = Detail::asked(parameters);
-    let vhosts = access.vhosts(&node.metadata().table().read(), vhost);
-    let mut chosen = Chosen::default();
+    let detail = StatsDetail::from_query(parameters);
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), vhost);
+    let mut selection = Selection::default();
     for vhost in &vhosts {
-        let choose = |queue: &QueueView<'_>| chosen.add(queue.id, listing.fits(queue.name));
-        for_each(node, vhost, choose).await;
+        let select =
+            |queue: &QueueView<'_>| selection.add(queue.id, listing.matches_name(queue.name));
+        for_each(node, vhost, select).await;
     }
-    let mut queues = Queues::uncounted(node, growth);
+    let mut queues = QueueRows::without_counts(node, growth);
     if !listing.sorted_by().is_empty() {
-        let detail = detail.enough_for(listing.sorted_by());
-        queues = queues.counted(&chosen.items, detail).await;
+        let detail = detail.required_for(listing.sorted_by());
+        queues = queues.fetch_counts(&selection.items, detail).await;
     }
-    chosen = listing.shown(&queues, chosen).await?;
-    let detail = detail.enough_for(listing.columns());
+    selection = listing.select_page(&queues, selection).await?;
+    let detail = detail.required_for(listing.columns());
     if queues.detail != detail {
-        queues = queues.counted(&chosen.items, detail).await;
+        queues = queues.fetch_counts(&selection.items, detail).await;
     }
-    Ok(listing.written(queues, chosen))
+    Ok(listing.respond(queues, selection))
 }
 
 /// Looks at the queues of a virtual host in the order of their names.
 pub(crate) async fn for_each(
     node: &Node,
     vhost: &str,
-    mut look: impl FnMut(&QueueView<'_>) + Send,
+    mut visit: impl FnMut(&QueueView<'_>) + Send,
 ) {
     let mut after = String::new();
     loop {
-        let mut seen = 0;
+        let mut visited = 0;
         {
             let table = node.metadata().table().read();
             let mut last = None;
-            for queue in table.queues_after(vhost, &after).take(CHUNK) {
-                seen += 1;
-                look(&queue);
+            for queue in table.queues_after(vhost, &after).take(CHUNK_SIZE) {
+                visited += 1;
+                visit(&queue);
                 last = Some(queue.name);
             }
             after = last.unwrap_or_default().to_owned();
         }
-        if seen < CHUNK {
+        if visited < CHUNK_SIZE {
             return;
         }
         tokio::task::yield_now().await;
@@ -103,16 +104,16 @@ pub(crate) async fn for_each(
 
 /// How much is told of queues, by RabbitMQ's parameters `disable_stats` and `enable_queue_totals`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Detail {
+enum StatsDetail {
     All,
     /// How many messages they have.
     Totals,
     /// Their declarations only: no owner is asked.
-    Nothing,
+    Disabled,
 }
 
 /// Fields that no owner has to be asked for.
-const DECLARED: [&str; 10] = [
+const LOCAL_FIELDS: [&str; 10] = [
     "name",
     "vhost",
     "type",
@@ -125,20 +126,20 @@ const DECLARED: [&str; 10] = [
     "leader",
 ];
 
-impl Detail {
-    fn asked(parameters: &Parameters) -> Self {
+impl StatsDetail {
+    fn from_query(parameters: &QueryParams) -> Self {
         match ["disable_stats", "enable_queue_totals"].map(|name| parameters.is_true(name)) {
             [false, _] => Self::All,
             [true, true] => Self::Totals,
-            [true, false] => Self::Nothing,
+            [true, false] => Self::Disabled,
         }
     }
 
     /// As little as these fields need; none stand for all.
-    fn enough_for(self, fields: &[String]) -> Self {
-        let is_declared = |field: &String| DECLARED.contains(&field.as_str());
-        if !fields.is_empty() && fields.iter().all(is_declared) {
-            Self::Nothing
+    fn required_for(self, fields: &[String]) -> Self {
+        let is_local = |field: &String| LOCAL_FIELDS.contains(&field.as_str());
+        if !fields.is_empty() && fields.iter().all(is_local) {
+            Self::Disabled
         } else {
             self
         }
@@ -146,53 +147,50 @@ impl Detail {
 }
 
 /// Queues as they are listed, with what owners have said of them.
-struct Queues {
+struct QueueRows {
     node: Arc<Node>,
-    detail: Detail,
+    detail: StatsDetail,
     counts: QueueCounts,
-    growth: Growth,
-    asked: Instant,
+    growth: GrowthTracker,
+    requested_at: Instant,
 }
 
-impl Rows for Queues {
+impl RowSource for QueueRows {
     type Item = QueueId;
 
-    fn describe(&self, items: &[QueueId], fields: &mut impl Fields) {
+    fn write_rows(&self, items: &[QueueId], fields: &mut impl FieldSink) {
         let table = self.node.metadata().table().read();
-        let ownership = self.node.ownership(&table);
+        let ownership = self.node.queue_leaders(&table);
         for (item, id) in items.iter().enumerate() {
             if let Some(queue) = table.queue_by_id(*id) {
-                fields.row(item);
-                self.put(&queue, &table, &ownership, fields);
+                fields.begin_row(item);
+                self.put_queue(&queue, &table, &ownership, fields);
             }
         }
     }
 }
 
-impl Queues {
+impl QueueRows {
     /// Nobody has been asked yet.
-    fn uncounted(node: &Arc<Node>, growth: Growth) -> Self {
+    fn without_counts(node: &Arc<Node>, growth: GrowthTracker) -> Self {
         Self {
             node: node.clone(),
             growth,
-            asked: Instant::now(),
-            detail: Detail::Nothing,
+            requested_at: Instant::now(),
+            detail: StatsDetail::Disabled,
             counts: QueueCounts::default(),
         }
     }
 
     /// The same with counts of these queues, or more.
-    async fn counted(self, ids: &[QueueId], detail: Detail) -> Self {
+    async fn fetch_counts(self, ids: &[QueueId], detail: StatsDetail) -> Self {
         // An owner names what it has faster than it is told what to name, if that is much.
-        let ids = (ids.len() <= CHUNK).then(|| ids.to_vec());
+        let ids = (ids.len() <= CHUNK_SIZE).then(|| ids.to_vec());
         let counts = match detail {
-            Detail::All | Detail::Totals => {
-                self.node
-                    .operators()
-                    .queue_counts(ids, PEERS_DEADLINE)
-                    .await
+            StatsDetail::All | StatsDetail::Totals => {
+                self.node.admin().queue_counts(ids, PEER_TIMEOUT).await
             }
-            Detail::Nothing => QueueCounts::default(),
+            StatsDetail::Disabled => QueueCounts::default(),
         };
         Self {
             detail,
@@ -203,20 +201,22 @@ impl Queues {
 
     /// A queue's fields, by RabbitMQ's names. Fields that are unknown or not asked for are left
     /// out.
-    fn put(
+    fn put_queue(
         &self,
         queue: &QueueView<'_>,
         table: &Table,
-        ownership: &Ownership,
-        fields: &mut impl Fields,
+        ownership: &LeaderDirectory,
+        fields: &mut impl FieldSink,
     ) {
-        let known = ownership.of_place(queue.place);
-        let owner = match self.detail {
-            Detail::Nothing => known,
-            Detail::All | Detail::Totals => self.counts.owner(queue.place, ownership),
+        let assigned = ownership.leader_of(queue.place);
+        let leader = match self.detail {
+            StatsDetail::Disabled => assigned,
+            StatsDetail::All | StatsDetail::Totals => {
+                self.counts.reporting_node(queue.place, ownership)
+            }
         };
-        let runs = owner.is_some();
-        let node = owner.or(known).and_then(|owner| table.node(owner));
+        let is_running = leader.is_some();
+        let node = leader.or(assigned).and_then(|leader| table.node(leader));
         let node = node.map(|node| node.name.as_str());
         fields.put("name", || queue.name);
         fields.put("vhost", || queue.vhost);
@@ -226,52 +226,54 @@ impl Queues {
         fields.put("exclusive", || queue.exclusive.is_some());
         fields.put("arguments", || arguments::to_json(queue.arguments));
         fields.put("node", || node);
-        fields.put("state", || if runs { "running" } else { "down" });
-        if POLICIES.iter().any(|field| fields.wants(field)) {
+        fields.put("state", || if is_running { "running" } else { "down" });
+        if POLICY_FIELDS.iter().any(|field| fields.wants(field)) {
             let effective = table.policy_of_queue(queue.vhost, queue.name, queue.kind);
-            if let Some(applied) = policies::InRow::of(&effective) {
+            if let Some(applied) = policies::AppliedPolicies::from_effective(&effective) {
                 fields.put_all(serde_json::to_value(applied).unwrap_or_default());
             }
         }
-        if let Place::Shard(shard) = queue.place {
+        if let QueueLocation::Shard(shard) = queue.place {
             self.put_replicas(shard, table, fields);
             fields.put("leader", || node);
         }
-        if runs && self.detail != Detail::Nothing {
-            self.put_numbers(queue, fields);
+        if is_running && self.detail != StatsDetail::Disabled {
+            self.put_counts(queue, fields);
         }
-        if runs && self.detail == Detail::All {
+        if is_running && self.detail == StatsDetail::All {
             self.put_growth(queue.id, fields);
         }
     }
 
-    fn put_growth(&self, queue: QueueId, fields: &mut impl Fields) {
-        if !growth::FIELDS.iter().any(|field| fields.wants(field)) {
+    fn put_growth(&self, queue: QueueId, fields: &mut impl FieldSink) {
+        if !growth::RATE_FIELDS.iter().any(|field| fields.wants(field)) {
             return;
         }
-        let counted = self.counts.queues.get(&queue);
-        let lengths = counted.map_or([0; 2], |(counts, ..)| [counts.ready, counts.unacked]);
-        for (field, details) in self
-            .growth
-            .details(Object::Queue(queue), lengths, self.asked)
-        {
+        let queue_counts = self.counts.queues.get(&queue);
+        let lengths = queue_counts.map_or([0; 2], |(counts, ..)| [counts.ready, counts.unacked]);
+        for (field, details) in self.growth.record_and_compute_rates(
+            RateScope::Queue(queue),
+            lengths,
+            self.requested_at,
+        ) {
             fields.put(field, || details);
         }
     }
 
     /// Where the queue's replicas are, and which of them run.
-    fn put_replicas(&self, shard: ShardId, table: &Table, fields: &mut impl Fields) {
+    fn put_replicas(&self, shard: ShardId, table: &Table, fields: &mut impl FieldSink) {
         let members = || {
             let placed = table.placement(shard).map(|placed| &placed.replicas[..]);
             let ids = placed.unwrap_or_default().iter();
             ids.filter_map(|id| table.node(*id))
         };
-        let runs = |member: &&NodeRecord| member.up && !self.counts.silent.contains(&member.id);
-        fields.put("members", || names(members()));
-        fields.put("online", || names(members().filter(runs)));
+        let is_running =
+            |member: &&NodeRecord| member.up && !self.counts.unresponsive.contains(&member.id);
+        fields.put("members", || node_names(members()));
+        fields.put("online", || node_names(members().filter(is_running)));
     }
 
-    fn put_numbers(&self, queue: &QueueView<'_>, fields: &mut impl Fields) {
+    fn put_counts(&self, queue: &QueueView<'_>, fields: &mut impl FieldSink) {
         // Of a queue that has not been used, its owner knows nothing.
         let (counts, stats) = self
             .counts
@@ -284,56 +286,56 @@ impl Queues {
         });
         fields.put("messages_ready", || counts.ready);
         fields.put("messages_unacknowledged", || counts.unacked);
-        if self.detail == Detail::Totals {
+        if self.detail == StatsDetail::Totals {
             return;
         }
         let now_ms = (self.node.settings().wall_clock_ms)();
-        queue_details::put(queue.place, stats.details(), now_ms, fields);
+        queue_details::put_details(queue.place, stats.details(), now_ms, fields);
         fields.put("consumers", || counts.consumers);
         if fields.wants("message_stats") {
             let stats = stats.messages();
             if !stats.is_empty() {
-                fields.put("message_stats", || crate::stats::described(&stats));
+                fields.put("message_stats", || crate::stats::message_stats_json(&stats));
             }
         }
     }
 }
 
-fn names<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> Vec<&'a str> {
+fn node_names<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> Vec<&'a str> {
     nodes.map(|node| node.name.as_str()).collect()
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Extension(growth): Extension<Growth>,
-    Names((vhost, name)): Names<(String, String)>,
+    State(node): NodeState,
+    Extension(growth): Extension<GrowthTracker>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
-    let (id, rules) = {
+    let (id, settings) = {
         let table = node.metadata().table().read();
         let queue = table.queue(&vhost, &name);
-        let queue = queue.ok_or_else(|| none(&vhost, &name))?;
-        (queue.id, queue_details::rules(&table, &queue))
+        let queue = queue.ok_or_else(|| queue_not_found(&vhost, &name))?;
+        (queue.id, queue_details::settings_json(&table, &queue))
     };
-    let queues = Queues::uncounted(&node, growth)
-        .counted(&[id], Detail::All)
+    let queues = QueueRows::without_counts(&node, growth)
+        .fetch_counts(&[id], StatsDetail::All)
         .await;
     let consumers = connections::consumers_of_queue(&node, id).await;
-    let mut text = Text::default();
-    queues.describe(&[id], &mut text);
-    if text.rows() == 0 {
-        return Err(none(&vhost, &name));
+    let mut text = JsonWriter::default();
+    queues.write_rows(&[id], &mut text);
+    if text.row_count() == 0 {
+        return Err(queue_not_found(&vhost, &name));
     }
-    text.put("rules", || rules);
+    text.put("rules", || settings);
     text.put("consumer_details", || consumers);
-    Ok(json(text.take()))
+    Ok(raw_json_response(text.take()))
 }
 
 /// Declares a queue: 201 if it is new, 204 if it is there already as asked.
 pub(crate) async fn put(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names((vhost, name)): Names<(String, String)>,
-    body: Body,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
     check_name("name of the queue", &name)?;
     if body.flag("exclusive")? {
@@ -355,13 +357,16 @@ pub(crate) async fn put(
         arguments,
     };
     // Where it lives does not matter.
-    let declared = queue.at(Place::Shard(ShardId(0)), node.own_session());
+    let declared = queue.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
     let command = Command::DeclareQueue(declared.clone());
     node.access().check_change(&access.name, &command)?;
-    node.metadata().table().read().check_obeyed(&declared)?;
-    let is_new = declare(&node, &access, &queue).await?;
-    let told = effects::told(&Definition::Queue(declared));
-    Ok((put_status(!is_new), told))
+    node.metadata()
+        .table()
+        .read()
+        .check_supported_values(&declared)?;
+    let is_new = declare_queue(&node, &access, &queue).await?;
+    let headers = effects::without_effect_header(&Definition::Queue(declared));
+    Ok((put_status(!is_new), headers))
 }
 
 /// A queue to be declared by the node itself.
@@ -377,7 +382,7 @@ pub(crate) struct NewQueue {
 }
 
 impl NewQueue {
-    pub(crate) fn at(&self, place: Place, session: SessionId) -> DeclareQueue {
+    pub(crate) fn to_declaration(&self, place: QueueLocation, session: SessionId) -> DeclareQueue {
         DeclareQueue {
             vhost: self.vhost.clone(),
             name: self.name.clone(),
@@ -387,25 +392,25 @@ impl NewQueue {
             server_named: self.server_named,
             arguments: self.arguments.clone(),
             session,
-            place,
+            location: place,
         }
     }
 }
 
 /// Declares a queue. Says whether it is new.
-async fn declare(node: &Arc<Node>, access: &Access, queue: &NewQueue) -> Result<bool, Error> {
+async fn declare_queue(node: &Arc<Node>, access: &Access, queue: &NewQueue) -> Result<bool, Error> {
     let NewQueue { vhost, name, .. } = queue;
-    let mut declare = queue.at(Place::Shard(ShardId(0)), node.own_session());
-    let until = Instant::now() + CHANGE_DEADLINE;
-    while Instant::now() < until {
-        let place = node.place_of_new(&node.metadata().table().read(), &declare);
+    let mut declare = queue.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    while Instant::now() < deadline {
+        let place = node.locate_new_queue(&node.metadata().table().read(), &declare);
         let Some(place) = place else { break };
-        declare.place = place;
-        match change_for(node, access, Command::DeclareQueue(declare.clone())).await? {
-            Outcome::Queue { created, .. } => return Ok(created),
-            Outcome::Done | Outcome::Refused(_) => return Ok(false),
+        declare.location = place;
+        match propose_if_permitted(node, access, Command::DeclareQueue(declare.clone())).await? {
+            CommandOutcome::Queue { created, .. } => return Ok(created),
+            CommandOutcome::Done | CommandOutcome::Refused(_) => return Ok(false),
             // The node that was chosen has gone down meanwhile, which the table shows by now.
-            Outcome::Retry => {}
+            CommandOutcome::Retry => {}
         }
     }
     Err(Error::unavailable(format!(
@@ -416,17 +421,17 @@ async fn declare(node: &Arc<Node>, access: &Access, queue: &NewQueue) -> Result<
 /// Deletes a queue. Its owner decides on `if-empty` and `if-unused`, asked by a session of the
 /// user's.
 pub(crate) async fn delete(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Extension(login): Extension<Login>,
-    Names((vhost, name)): Names<(String, String)>,
-    parameters: Parameters,
+    Extension(login): Extension<HttpLogin>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    parameters: QueryParams,
 ) -> Result<StatusCode, Error> {
-    let only = {
+    let queue_id = {
         let table = node.metadata().table().read();
         let queue = table
             .queue(&vhost, &name)
-            .ok_or_else(|| none(&vhost, &name))?;
+            .ok_or_else(|| queue_not_found(&vhost, &name))?;
         if queue.exclusive.is_some() {
             return Err(Error::bad_request(format!(
                 "cannot obtain exclusive access to locked queue '{name}' in vhost '{vhost}'"
@@ -436,7 +441,7 @@ pub(crate) async fn delete(
     };
     let [if_empty, if_unused] = ["if-empty", "if-unused"].map(|name| parameters.is_true(name));
     if if_empty || if_unused {
-        let mut client = Client::open(&node, &login, &vhost).await?;
+        let mut client = LocalClient::open(&node, &login, &vhost).await?;
         client.delete(&name, if_unused, if_empty).await?;
         client.close().await;
         return Ok(StatusCode::NO_CONTENT);
@@ -444,27 +449,27 @@ pub(crate) async fn delete(
     let delete = Command::DeleteQueue {
         vhost,
         name,
-        only: Some(only),
+        only: Some(queue_id),
         session: node.own_session(),
     };
-    change_for(&node, &access, delete).await?;
+    propose_if_permitted(&node, &access, delete).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// RabbitMQ's actions on mirrored queues. Replicas here are always brought up to date by themselves, so that there is nothing to start or stop.
-pub(crate) async fn act(
-    State(node): Shared,
-    Names((vhost, name)): Names<(String, String)>,
-    body: Result<Body, Error>,
+pub(crate) async fn run_action(
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: Result<JsonBody, Error>,
 ) -> Result<StatusCode, Error> {
-    let is_there = {
+    let exists = {
         let table = node.metadata().table().read();
         table.queue(&vhost, &name).is_some()
     };
-    if !is_there {
-        return Err(none(&vhost, &name));
+    if !exists {
+        return Err(queue_not_found(&vhost, &name));
     }
-    match body?.text("action")? {
+    match body?.required_str("action")? {
         "sync" | "cancel_sync" => Ok(StatusCode::NO_CONTENT),
         other => Err(Error::bad_request(format!(
             "unknown action '{other}': there are sync and cancel_sync"
@@ -472,6 +477,6 @@ pub(crate) async fn act(
     }
 }
 
-pub(crate) fn none(vhost: &str, name: &str) -> Error {
+pub(crate) fn queue_not_found(vhost: &str, name: &str) -> Error {
     Error::not_found(format!("no queue '{name}' in vhost '{vhost}'"))
 }

@@ -6,21 +6,21 @@
 
 use crate::access::Access;
 use crate::error::Error;
-use crate::extract::{Body, Names};
-use crate::{PEERS_DEADLINE, Shared, change, membership};
+use crate::extract::{JsonBody, PathParams};
+use crate::{NodeState, PEER_TIMEOUT, membership, propose_change};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::command::Place;
-use warren_model::{Command, NodeId, Outcome, ShardId};
+use warren_model::command::QueueLocation;
+use warren_model::{Command, CommandOutcome, NodeId, ShardId};
 use warren_node::Node;
 use warren_routing::Table;
 
 /// Within this a node has to lead what it was given, or the answer is that it does not yet. Shorter than a request may take.
-const TAKE_OVER_DEADLINE: Duration = Duration::from_secs(12);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The shard of a queue that has replicas.
 fn shard_of(table: &Table, vhost: &str, name: &str) -> Result<ShardId, Error> {
@@ -28,8 +28,8 @@ fn shard_of(table: &Table, vhost: &str, name: &str) -> Result<ShardId, Error> {
         .queue(vhost, name)
         .ok_or_else(|| Error::not_found(format!("no queue '{name}' in vhost '{vhost}'")))?;
     match queue.place {
-        Place::Shard(shard) => Ok(shard),
-        Place::Node(..) => Err(Error::bad_request(format!(
+        QueueLocation::Shard(shard) => Ok(shard),
+        QueueLocation::Node(..) => Err(Error::bad_request(format!(
             "queue '{name}' in vhost '{vhost}' is not durable or exclusive: it lives in the memory of one node and has no replicas"
         ))),
     }
@@ -37,86 +37,89 @@ fn shard_of(table: &Table, vhost: &str, name: &str) -> Result<ShardId, Error> {
 
 /// The known state of a queue's replicas.
 pub(crate) async fn status(
-    State(node): Shared,
-    Names((vhost, name)): Names<(String, String)>,
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<Json<Value>, Error> {
     let shard = shard_of(&node.metadata().table().read(), &vhost, &name)?;
-    let lags = node.placement().lags(shard, PEERS_DEADLINE).await;
+    let lags = node.placement().lags(shard, PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
-    let mut answer = json!({"vhost": vhost, "name": name, "shard": shard.0, "asked": node.name()});
-    answer["lags"] = json!(lags.unwrap_or_default());
-    if let (Some(answer), Value::Object(more)) =
-        (answer.as_object_mut(), of_shard(&node, &table, shard))
-    {
-        answer.extend(more);
+    let mut response =
+        json!({"vhost": vhost, "name": name, "shard": shard.0, "asked": node.name()});
+    response["lags"] = json!(lags.unwrap_or_default());
+    if let (Some(response), Value::Object(fields)) = (
+        response.as_object_mut(),
+        shard_status_json(&node, &table, shard),
+    ) {
+        response.extend(fields);
     }
-    Ok(Json(answer))
+    Ok(Json(response))
 }
 
-fn of_shard(node: &Node, table: &Table, shard: ShardId) -> Value {
-    let ownership = node.ownership(table);
+fn shard_status_json(node: &Node, table: &Table, shard: ShardId) -> Value {
+    let ownership = node.queue_leaders(table);
     let number = usize::from(shard.0);
-    let leader = ownership.of_shards().nth(number).flatten();
+    let leader = ownership.shard_leaders().nth(number).flatten();
     let preferred = ownership.preferred().nth(number).flatten();
-    let named = |id: NodeId| table.node(id).map(|known| known.name.as_str());
-    let own = node.shard_status(shard);
+    let name_of = |id: NodeId| table.node(id).map(|member| member.name.as_str());
+    let local_status = node.shard_status(shard);
     let matched = |id: NodeId| {
-        let replicas = own.iter().flat_map(|status| &status.replicas);
+        let replicas = local_status.iter().flat_map(|status| &status.replicas);
         let found = replicas.into_iter().find(|replica| replica.node == id);
         found.and_then(|replica| replica.matched)
     };
     let placed = table.placement(shard).map(|placed| &placed.replicas[..]);
     let replicas = placed.unwrap_or_default().iter().map(|id| {
-        let known = table.node(*id);
-        let is_up = known.is_some_and(|known| known.up);
+        let member = table.node(*id);
+        let is_up = member.is_some_and(|member| member.up);
         let state = match (leader == Some(*id), is_up) {
             (_, false) => "down",
             (true, true) => "leader",
             (false, true) => "follower",
         };
         json!({
-            "node": named(*id),
+            "node": name_of(*id),
             "state": state,
             "draining": table.is_draining(*id),
             "last_index": matched(*id),
         })
     });
     json!({
-        "leader": leader.and_then(named),
-        "preferred_leader": preferred.and_then(named),
+        "leader": leader.and_then(name_of),
+        "preferred_leader": preferred.and_then(name_of),
         "replicas": replicas.collect::<Vec<_>>(),
-        "term": own.as_ref().map(|own| own.term),
-        "commit_index": own.as_ref().and_then(|own| own.committed),
-        "changing": own.as_ref().map(|own| own.changing),
+        "term": local_status.as_ref().map(|local_status| local_status.term),
+        "commit_index": local_status.as_ref().and_then(|local_status| local_status.committed),
+        "changing": local_status.as_ref().map(|local_status| local_status.changing),
     })
 }
 
 /// Gives the leadership of a queue's shard to one of its replicas. Answers when that replica leads; if it does not in time, that is no success.
 pub(crate) async fn transfer_leader(
-    State(node): Shared,
-    Names((vhost, name)): Names<(String, String)>,
-    body: Body,
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
 ) -> Result<Json<Value>, Error> {
-    let until = Instant::now() + TAKE_OVER_DEADLINE;
-    let to = body.text("node")?;
+    let deadline = Instant::now() + TRANSFER_TIMEOUT;
+    let to = body.required_str("node")?;
     // One that has just died is up by the table for a while, and would be given what it cannot take.
-    let is_named = |id| {
+    let is_target = |id| {
         let table = node.metadata().table().read();
-        table.node(id).is_some_and(|known| known.name == to)
+        table.node(id).is_some_and(|member| member.name == to)
     };
-    let answers = membership::await_word_of(&node, is_named).await;
+    let is_responsive = membership::wait_for_failure_detection_of(&node, is_target).await;
     let (shard, id) = {
         let table = node.metadata().table().read();
         let shard = shard_of(&table, &vhost, &name)?;
         let replicas = table.placement(shard).map(|placed| &placed.replicas[..]);
-        let named = |id: &&NodeId| table.node(**id).is_some_and(|known| known.name == to);
-        let id = replicas.unwrap_or_default().iter().find(named);
+        let has_target_name =
+            |id: &&NodeId| table.node(**id).is_some_and(|member| member.name == to);
+        let id = replicas.unwrap_or_default().iter().find(has_target_name);
         let id = *id.ok_or_else(|| {
             Error::bad_request(format!(
                 "node '{to}' has no replica of queue '{name}' in vhost '{vhost}'"
             ))
         })?;
-        if !table.node(id).is_some_and(|known| known.up) {
+        if !table.node(id).is_some_and(|member| member.up) {
             return Err(Error::bad_request(format!("node '{to}' is down")));
         }
         if table.is_draining(id) {
@@ -126,39 +129,41 @@ pub(crate) async fn transfer_leader(
         }
         (shard, id)
     };
-    if !answers {
+    if !is_responsive {
         return Err(Error::unavailable(format!(
             "node '{to}' does not answer: it is given nothing to lead"
         )));
     }
-    if let Outcome::Retry = change(&node, Command::MoveShard { shard, to: id }).await? {
+    if let CommandOutcome::Retry =
+        propose_change(&node, Command::MoveShard { shard, to: id }).await?
+    {
         return Err(Error::unavailable(format!(
             "node '{to}' has just gone down: it is given nothing to lead"
         )));
     }
-    taken_over(&node, shard, id, until)
+    wait_for_leadership(&node, shard, id, deadline)
         .await
-        .map_err(|why| Error::unavailable(format!("node '{to}' {why}")))?;
+        .map_err(|cause| Error::unavailable(format!("node '{to}' {cause}")))?;
     let table = node.metadata().table().read();
-    Ok(Json(of_shard(&node, &table, shard)))
+    Ok(Json(shard_status_json(&node, &table, shard)))
 }
 
 /// Waits until a node leads a shard that it was given. The error says what has become of that instead.
-async fn taken_over(
+async fn wait_for_leadership(
     node: &Node,
     shard: ShardId,
     to: NodeId,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<(), &'static str> {
     loop {
         {
             let table = node.metadata().table().read();
-            let ownership = node.ownership(&table);
+            let ownership = node.queue_leaders(&table);
             let number = usize::from(shard.0);
-            if ownership.of_shards().nth(number) == Some(Some(to)) {
+            if ownership.shard_leaders().nth(number) == Some(Some(to)) {
                 return Ok(());
             }
-            if !table.node(to).is_some_and(|known| known.up) {
+            if !table.node(to).is_some_and(|member| member.up) {
                 return Err("has gone down before it could lead the queue");
             }
             if ownership.preferred().nth(number) != Some(Some(to)) {
@@ -167,47 +172,50 @@ async fn taken_over(
                 );
             }
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(
                 "is to lead the queue and does not do so yet: it takes over once it has caught up, which the queue's status shows",
             );
         }
-        tokio::time::sleep(membership::LOOK_AFTER).await;
+        tokio::time::sleep(membership::POLL_INTERVAL).await;
     }
 }
 
 /// Shards that were given to another node than the ring puts first: to whom, and who would lead them at home, if that one could.
-pub(crate) fn given(table: &Table) -> impl Iterator<Item = (ShardId, NodeId, NodeId)> + '_ {
+pub(crate) fn leadership_overrides(
+    table: &Table,
+) -> impl Iterator<Item = (ShardId, NodeId, NodeId)> + '_ {
     table.shard_overrides().filter_map(|(shard, to)| {
-        let home = *table.placement(shard)?.replicas.first()?;
-        let could = table.node(home).is_some_and(|known| known.up) && !table.is_draining(home);
-        (home != to && could).then_some((shard, to, home))
+        let first_choice = *table.placement(shard)?.replicas.first()?;
+        let can_lead = table.node(first_choice).is_some_and(|member| member.up)
+            && !table.is_draining(first_choice);
+        (first_choice != to && can_lead).then_some((shard, to, first_choice))
     })
 }
 
 /// Lets the ring decide again who leads each shard: leaderships that were given to other nodes go home, if that node answers. Answers when that is decided, as RabbitMQ
 /// does; each moves when its node has caught up.
 pub(crate) async fn rebalance(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
 ) -> Result<StatusCode, Error> {
     // One that has just died is up by the table for a while, and would be given what it cannot take.
-    let observed = node.operators().processes(PEERS_DEADLINE).await;
-    let home: Vec<(ShardId, NodeId)> = {
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let moves: Vec<(ShardId, NodeId)> = {
         let table = node.metadata().table().read();
-        given(&table)
-            .filter(|(_, _, home)| observed.has_answered(*home))
-            .map(|(shard, _, home)| (shard, home))
+        leadership_overrides(&table)
+            .filter(|(_, _, first_choice)| reports.has_responded(*first_choice))
+            .map(|(shard, _, first_choice)| (shard, first_choice))
             .collect()
     };
     tracing::info!(
         user = access.name,
-        shards = home.len(),
+        shards = moves.len(),
         "leaderships are rebalanced"
     );
-    for (shard, to) in home {
+    for (shard, to) in moves {
         // One whose node has just gone down stays where it is.
-        change(&node, Command::MoveShard { shard, to }).await?;
+        propose_change(&node, Command::MoveShard { shard, to }).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,14 +1,14 @@
 //! Which path goes where, and what stands before all of them: size limit, login, deadline,
 //! rights, a table that is current.
 
-use crate::bounds::{self, Bounds};
+use crate::bounds::{self, ResourceLimits};
 use crate::columns;
 use crate::definitions::{export, import};
 use crate::error::Error;
-use crate::growth::Growth;
+use crate::growth::GrowthTracker;
 use crate::methods::{delete, get, post, put};
 use crate::{
-    PEERS_DEADLINE, bindings, checks, connections, diff, exchanges, globals, limits, log, logins,
+    PEER_TIMEOUT, bindings, checks, connections, diff, exchanges, globals, limits, log, logins,
     majorities, membership, messages, metrics, nodes, openapi, overview, page, parameters,
     permissions, policies, queues, replicas, rights, spans, status, topic_permissions, users,
     vhosts, watermarks,
@@ -25,72 +25,83 @@ use warren_node::Node;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// From the login of a request to the head of its answer.
-const REQUEST_DEADLINE: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same for exports and imports, which may be large.
-const DEFINITIONS_DEADLINE: Duration = Duration::from_secs(120);
+const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The API of a node. The caller adds `ConnectInfo` of the peer to requests: without it, users who may only log in from loopback are refused.
 pub fn router(node: Arc<Node>) -> Router {
-    let bounds = Bounds::new();
-    let shared = definitions()
-        .merge(topology())
-        .merge(policies())
-        .merge(in_sessions(&node, &bounds));
+    let bounds = ResourceLimits::new();
+    let shared = metadata_routes()
+        .merge(topology_routes())
+        .merge(policy_routes())
+        .merge(message_routes(&node, &bounds));
     let import_max = bounds::import_body_max();
-    let exports = exports()
+    let exports = export_import_routes()
         .route_layer(DefaultBodyLimit::max(import_max))
         .route_layer(from_fn_with_state(
             (bounds.clone(), import_max),
-            bounds::body,
+            bounds::limit_body_memory,
         ));
-    let quick = |routes, needs| guarded(&node, routes, needs, REQUEST_DEADLINE);
-    let quick = quick(own().merge(clients()), Needs::Nothing)
-        .merge(quick(shared, Needs::CurrentTable))
-        .route_layer(from_fn(columns::narrow));
-    let exports = guarded(&node, exports, Needs::CurrentTable, DEFINITIONS_DEADLINE);
+    let with_default_timeout =
+        |routes, consistency| with_middleware(&node, routes, consistency, REQUEST_TIMEOUT);
+    let standard = with_default_timeout(
+        status_routes().merge(client_routes()),
+        ReadConsistency::Local,
+    )
+    .merge(with_default_timeout(shared, ReadConsistency::Linearizable))
+    .route_layer(from_fn(columns::filter_columns));
+    let exports = with_middleware(
+        &node,
+        exports,
+        ReadConsistency::Linearizable,
+        DEFINITIONS_TIMEOUT,
+    );
     Router::new()
         .route("/", get(page::files::index))
         .route("/web/{*file}", get(page::files::file))
-        .merge(quick)
+        .merge(standard)
         .merge(exports)
         .fallback(|| async { Error::not_found("Not Found") })
-        .method_not_allowed_fallback(|| async { Error::no_such_method() })
+        .method_not_allowed_fallback(|| async { Error::method_not_allowed() })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(Extension(bounds))
-        .layer(Extension(Growth::default()))
-        .layer(from_fn(page::session::without_dialog))
-        .layer(from_fn(spans::of_request))
+        .layer(Extension(GrowthTracker::default()))
+        .layer(from_fn(page::session::suppress_login_dialog))
+        .layer(from_fn(spans::trace_request))
         .with_state(node)
 }
 
 /// The state that an answer needs.
-enum Needs {
+enum ReadConsistency {
     /// Nothing: the answer is given in any state of the node.
-    Nothing,
+    Local,
     /// A table that shows everything that was answered to anybody before.
-    CurrentTable,
+    Linearizable,
 }
 
 /// Routes behind their rights. The login is not part of their time: a right password gets in however
 /// long it has to wait.
-fn guarded(
+fn with_middleware(
     node: &Arc<Node>,
     routes: Router<Arc<Node>>,
-    needs: Needs,
-    within: Duration,
+    consistency: ReadConsistency,
+    timeout: Duration,
 ) -> Router<Arc<Node>> {
-    let routes = routes.route_layer(from_fn_with_state(node.clone(), rights::enter));
-    let routes = match needs {
-        Needs::Nothing => routes,
-        Needs::CurrentTable => routes.route_layer(from_fn_with_state(node.clone(), current)),
+    let routes = routes.route_layer(from_fn_with_state(node.clone(), rights::authorize_vhost));
+    let routes = match consistency {
+        ReadConsistency::Local => routes,
+        ReadConsistency::Linearizable => {
+            routes.route_layer(from_fn_with_state(node.clone(), read_barrier))
+        }
     };
     routes
-        .route_layer(from_fn_with_state(within, deadline))
-        .route_layer(from_fn_with_state(node.clone(), rights::log_in))
+        .route_layer(from_fn_with_state(timeout, enforce_timeout))
+        .route_layer(from_fn_with_state(node.clone(), rights::authorize_user))
 }
 
 /// Routes that tell of the node itself.
-fn own() -> Router<Arc<Node>> {
+fn status_routes() -> Router<Arc<Node>> {
     Router::new()
         .route("/api/health", get(status::health))
         .route("/api/auth", get(checks::auth))
@@ -121,41 +132,41 @@ fn own() -> Router<Arc<Node>> {
         .route(
             "/api/session",
             get(page::session::get)
-                .merge(post(page::session::begin))
-                .merge(delete(page::session::end)),
+                .merge(post(page::session::create))
+                .merge(delete(page::session::revoke)),
         )
         .route("/api/cluster", get(status::cluster))
         .route("/api/log", get(log::tail))
-        .route("/api/extensions", get(checks::none))
-        .route("/api/feature-flags", get(checks::none))
+        .route("/api/extensions", get(checks::empty_list))
+        .route("/api/feature-flags", get(checks::empty_list))
         .route("/api/feature-flags/{name}/enable", put(checks::enable_flag))
-        .route("/api/deprecated-features", get(checks::none))
-        .route("/api/deprecated-features/used", get(checks::none))
+        .route("/api/deprecated-features", get(checks::empty_list))
+        .route("/api/deprecated-features/used", get(checks::empty_list))
         .route("/api/reset", delete(checks::reset))
         .route("/api/reset/{node}", delete(checks::reset))
         .route("/api/healthchecks/node", get(checks::node_health))
         .route("/api/healthchecks/node/{node}", get(checks::health_of_node))
-        .merge(health_checks())
+        .merge(health_check_routes())
 }
 
 /// Exports and imports, which may be large.
-fn exports() -> Router<Arc<Node>> {
+fn export_import_routes() -> Router<Arc<Node>> {
     Router::new()
         .route(
             "/api/definitions",
-            get(export::all).merge(post(import::all)),
+            get(export::export_cluster).merge(post(import::import_cluster)),
         )
         .route(
             "/api/all-configuration",
-            get(export::all).merge(post(import::all)),
+            get(export::export_cluster).merge(post(import::import_cluster)),
         )
         .route(
             "/api/definitions/{vhost}",
-            get(export::vhost).merge(post(import::vhost)),
+            get(export::export_vhost).merge(post(import::import_vhost)),
         )
 }
 
-fn health_checks() -> Router<Arc<Node>> {
+fn health_check_routes() -> Router<Arc<Node>> {
     let checks = Router::new()
         .route("/alarms", get(checks::alarms))
         .route("/parked-messages", get(queue_details::check_parked))
@@ -210,15 +221,15 @@ fn health_checks() -> Router<Arc<Node>> {
 }
 
 /// Client connections, and logins.
-fn clients() -> Router<Arc<Node>> {
+fn client_routes() -> Router<Arc<Node>> {
     Router::new()
         .route(
             "/api/auth/attempts/{node}",
-            get(logins::attempts).merge(delete(logins::forget)),
+            get(logins::attempts).merge(delete(logins::reset)),
         )
         .route(
             "/api/auth/attempts/{node}/source",
-            get(logins::attempts_by_source).merge(delete(logins::forget)),
+            get(logins::attempts_by_source).merge(delete(logins::reset)),
         )
         .route("/api/connections", get(connections::list))
         .route(
@@ -231,18 +242,18 @@ fn clients() -> Router<Arc<Node>> {
         )
         .route(
             "/api/connections/username/{user}",
-            get(connections::of_user).merge(delete(connections::close_of_user)),
+            get(connections::list_by_user).merge(delete(connections::close_by_user)),
         )
         .route(
             "/api/users/{user}/connections",
-            get(connections::of_user).merge(delete(connections::close_of_user)),
+            get(connections::list_by_user).merge(delete(connections::close_by_user)),
         )
         .route(
             "/api/vhosts/{vhost}/connections",
-            get(connections::of_vhost),
+            get(connections::list_by_vhost),
         )
         .route("/api/channels", get(connections::channels))
-        .route("/api/channels/{name}", get(connections::channel_named))
+        .route("/api/channels/{name}", get(connections::get_channel))
         .route(
             "/api/vhosts/{vhost}/channels",
             get(connections::channels_of_vhost),
@@ -255,17 +266,18 @@ fn clients() -> Router<Arc<Node>> {
 }
 
 /// Routes that work in a session of the user's own.
-fn in_sessions(node: &Node, bounds: &Bounds) -> Router<Arc<Node>> {
+fn message_routes(node: &Node, bounds: &ResourceLimits) -> Router<Arc<Node>> {
     let body_max =
         bounds::publish_body_max(node.config().settings.limits.message_max, BODY_BYTES_MAX);
-    let within = |body_max: usize| from_fn_with_state((bounds.clone(), body_max), bounds::session);
+    let session_limit =
+        |body_max: usize| from_fn_with_state((bounds.clone(), body_max), bounds::limit_sessions);
     let publish = Router::new()
         .route(
             "/api/exchanges/{vhost}/{exchange}/publish",
             post(messages::publish),
         )
         .route_layer(DefaultBodyLimit::max(body_max))
-        .route_layer(within(body_max));
+        .route_layer(session_limit(body_max));
     let others = Router::new()
         .route("/api/queues/{vhost}/{queue}/get", post(messages::get))
         .route(
@@ -276,15 +288,15 @@ fn in_sessions(node: &Node, bounds: &Bounds) -> Router<Arc<Node>> {
             "/api/queues/{vhost}/{queue}/pause",
             put(shelves::pause).merge(delete(shelves::pause)),
         )
-        .route("/api/queues/{vhost}/{queue}/messages", get(shelves::look))
+        .route("/api/queues/{vhost}/{queue}/messages", get(shelves::browse))
         .route("/api/queues/{vhost}/{queue}/move", post(shelves::move_to))
         .route(
             "/api/queues/{vhost}/{queue}/return",
-            post(shelves::return_home),
+            post(shelves::return_dead_letters),
         )
         .route(
             "/api/queues/{vhost}/{queue}/parked",
-            shelves::parked(get(shelves::look).merge(delete(shelves::unpark))),
+            shelves::for_parked_messages(get(shelves::browse).merge(delete(shelves::unpark))),
         )
         .route(
             "/api/queues/{vhost}/{queue}/parked/return",
@@ -292,16 +304,16 @@ fn in_sessions(node: &Node, bounds: &Bounds) -> Router<Arc<Node>> {
         )
         .route(
             "/api/queues/{vhost}/{queue}/parked/move",
-            shelves::parked(post(shelves::move_to)),
+            shelves::for_parked_messages(post(shelves::move_to)),
         )
         .route("/api/aliveness-test/{vhost}", get(checks::aliveness))
-        .route_layer(within(BODY_BYTES_MAX));
+        .route_layer(session_limit(BODY_BYTES_MAX));
     publish.merge(others)
 }
 
 /// Policies and parameters.
-fn policies() -> Router<Arc<Node>> {
-    let of_kind = |kind: policies::Kind| {
+fn policy_routes() -> Router<Arc<Node>> {
+    let of_kind = |kind: policies::PolicyKind| {
         let path = kind.path();
         Router::new()
             .route(&format!("/api/{path}"), get(policies::list_all))
@@ -316,7 +328,10 @@ fn policies() -> Router<Arc<Node>> {
     };
     let parameters = Router::new()
         .route("/api/parameters", get(parameters::list_all))
-        .route("/api/parameters/{component}", get(parameters::of_component))
+        .route(
+            "/api/parameters/{component}",
+            get(parameters::list_by_component),
+        )
         .route("/api/parameters/{component}/{vhost}", get(parameters::list))
         .route(
             "/api/parameters/{component}/{vhost}/{name}",
@@ -324,13 +339,13 @@ fn policies() -> Router<Arc<Node>> {
                 .merge(put(parameters::put))
                 .merge(delete(parameters::delete)),
         );
-    of_kind(policies::Kind::Policy)
-        .merge(of_kind(policies::Kind::Operator))
+    of_kind(policies::PolicyKind::Policy)
+        .merge(of_kind(policies::PolicyKind::Operator))
         .merge(parameters)
 }
 
 /// Routes for the state that all nodes share.
-fn definitions() -> Router<Arc<Node>> {
+fn metadata_routes() -> Router<Arc<Node>> {
     Router::new()
         .route("/api/cluster/drain/{node}", post(membership::drain))
         .route("/api/cluster/revive/{node}", post(membership::revive))
@@ -349,14 +364,14 @@ fn definitions() -> Router<Arc<Node>> {
                 .merge(put(globals::put))
                 .merge(delete(globals::delete)),
         )
-        .route("/api/vhost-limits", get(limits::of_vhosts))
-        .route("/api/vhost-limits/{vhost}", get(limits::of_vhost))
+        .route("/api/vhost-limits", get(limits::list_vhost_limits))
+        .route("/api/vhost-limits/{vhost}", get(limits::get_vhost_limits))
         .route(
             "/api/vhost-limits/{vhost}/{name}",
             put(limits::put_vhost).merge(delete(limits::delete_vhost)),
         )
-        .route("/api/user-limits", get(limits::of_users))
-        .route("/api/user-limits/{user}", get(limits::of_one_user))
+        .route("/api/user-limits", get(limits::list_user_limits))
+        .route("/api/user-limits/{user}", get(limits::get_user_limits))
         .route(
             "/api/user-limits/{user}/{name}",
             put(limits::put_user).merge(delete(limits::delete_user)),
@@ -370,7 +385,7 @@ fn definitions() -> Router<Arc<Node>> {
         )
         .route(
             "/api/vhosts/{vhost}/permissions",
-            get(permissions::of_vhost),
+            get(permissions::list_by_vhost),
         )
         .route(
             "/api/vhosts/{vhost}/deletion/protection",
@@ -382,21 +397,24 @@ fn definitions() -> Router<Arc<Node>> {
             "/api/users/without-permissions",
             get(users::without_permissions),
         )
-        .route("/api/users/bulk-delete", post(users::delete_all))
+        .route("/api/users/bulk-delete", post(users::bulk_delete))
         .route(
             "/api/users/{user}",
             get(users::get)
                 .merge(put(users::put))
                 .merge(delete(users::delete)),
         )
-        .route("/api/users/{user}/permissions", get(permissions::of_user))
+        .route(
+            "/api/users/{user}/permissions",
+            get(permissions::list_by_user),
+        )
         .route(
             "/api/users/{user}/topic-permissions",
-            get(topic_permissions::of_user),
+            get(topic_permissions::list_by_user),
         )
         .route(
             "/api/vhosts/{vhost}/topic-permissions",
-            get(topic_permissions::of_vhost),
+            get(topic_permissions::list_by_vhost),
         )
         .route("/api/topic-permissions", get(topic_permissions::list))
         .route(
@@ -417,7 +435,10 @@ fn definitions() -> Router<Arc<Node>> {
                 .merge(delete(permissions::delete)),
         )
         .route("/api/rebalance/queues", post(replicas::rebalance))
-        .route("/api/queues/{vhost}/{queue}/actions", post(queues::act))
+        .route(
+            "/api/queues/{vhost}/{queue}/actions",
+            post(queues::run_action),
+        )
         .route(
             "/api/queues/quorum/{vhost}/{queue}/leader",
             put(replicas::transfer_leader),
@@ -434,7 +455,7 @@ fn definitions() -> Router<Arc<Node>> {
 
 /// Exchanges, queues and bindings: who may enter a virtual host sees them, and changes what its
 /// permissions allow.
-fn topology() -> Router<Arc<Node>> {
+fn topology_routes() -> Router<Arc<Node>> {
     Router::new()
         .route("/api/exchanges", get(exchanges::list_all))
         .route("/api/exchanges/{vhost}", get(exchanges::list))
@@ -446,11 +467,11 @@ fn topology() -> Router<Arc<Node>> {
         )
         .route(
             "/api/exchanges/{vhost}/{exchange}/bindings/source",
-            get(bindings::of_source),
+            get(bindings::list_by_source),
         )
         .route(
             "/api/exchanges/{vhost}/{exchange}/bindings/destination",
-            get(bindings::of_exchange),
+            get(bindings::list_to_exchange),
         )
         .route("/api/queues", get(queues::list_all))
         .route("/api/queues/detailed", get(queues::list_all))
@@ -467,13 +488,13 @@ fn topology() -> Router<Arc<Node>> {
         )
         .route(
             "/api/queues/{vhost}/{queue}/bindings",
-            get(bindings::of_queue),
+            get(bindings::list_to_queue),
         )
         .route("/api/bindings", get(bindings::list_all))
         .route("/api/bindings/{vhost}", get(bindings::list))
         .route(
             "/api/bindings/{vhost}/e/{source}/{kind}/{destination}",
-            get(bindings::between).merge(post(bindings::post)),
+            get(bindings::list_between).merge(post(bindings::post)),
         )
         .route(
             "/api/bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
@@ -482,8 +503,8 @@ fn topology() -> Router<Arc<Node>> {
 }
 
 /// Lets a request through when the table shows everything that was answered to anybody before.
-async fn current(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
-    match node.metadata().barrier(PEERS_DEADLINE).await {
+async fn read_barrier(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
+    match node.metadata().barrier(PEER_TIMEOUT).await {
         Ok(_) => next.run(request).await,
         Err(error) => {
             let reason = format!(
@@ -494,7 +515,11 @@ async fn current(State(node): State<Arc<Node>>, request: Request, next: Next) ->
     }
 }
 
-async fn deadline(State(deadline): State<Duration>, request: Request, next: Next) -> Response {
+async fn enforce_timeout(
+    State(deadline): State<Duration>,
+    request: Request,
+    next: Next,
+) -> Response {
     match tokio::time::timeout(deadline, next.run(request)).await {
         Ok(response) => response,
         Err(_) => Error::new(

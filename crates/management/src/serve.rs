@@ -1,7 +1,7 @@
 //! The HTTP listener: bounded in connections, in what one may hold, and in how long.
 //!
-//! A client that sends its request slowly or not at all is dropped after [`HEAD_DEADLINE`], one
-//! that reads its answer slowly after [`LIFETIME`]. A client that waits for a login is counted
+//! A client that sends its request slowly or not at all is dropped after [`HEADER_TIMEOUT`], one
+//! that reads its answer slowly after [`CONNECTION_LIFETIME`]. A client that waits for a login is counted
 //! apart, so that a flood of wrong passwords keeps nobody out. Input that is not HTTP is answered
 //! with 400 and closed. Empty parts of a path are passed over, as RabbitMQ does it and some of its
 //! tools rely on.
@@ -33,30 +33,30 @@ const CONNECTIONS_MAX: usize = 512;
 /// Connections that wait for a login, beside the others; any more of them count among those.
 const LOGINS_MAX: usize = 4096;
 /// For the head of a request, and between requests of one connection.
-const HEAD_DEADLINE: Duration = Duration::from_secs(20);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this, the request under way is the connection's last.
-const LIFETIME: Duration = Duration::from_secs(600);
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(600);
 /// For that last request.
-const LAST_REQUEST: Duration = Duration::from_secs(60);
+const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// A connection's place among those that are served at a time.
 #[derive(Clone)]
-pub(crate) struct Place {
-    served: Arc<Semaphore>,
-    logins: Arc<Semaphore>,
+pub(crate) struct ConnectionSlot {
+    connection_slots: Arc<Semaphore>,
+    login_slots: Arc<Semaphore>,
     permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
 }
 
-impl Place {
+impl ConnectionSlot {
     /// Leaves the place to others until a login is decided.
-    pub(crate) async fn lend<T>(&self, login: impl Future<Output = T>) -> T {
-        let Ok(_waits) = self.logins.try_acquire() else {
+    pub(crate) async fn release_during<T>(&self, login: impl Future<Output = T>) -> T {
+        let Ok(_login_permit) = self.login_slots.try_acquire() else {
             return login.await;
         };
         drop(self.permit.lock().take());
         let result = login.await;
-        let permit = self.served.clone().acquire_owned().await;
+        let permit = self.connection_slots.clone().acquire_owned().await;
         *self.permit.lock() = permit.ok();
         result
     }
@@ -79,13 +79,13 @@ pub async fn serve_with<S, F>(
     // The set ends its task when the listener is dropped.
     let mut recorder = JoinSet::new();
     let recorded = node.clone();
-    recorder.spawn(async move { recorded.operators().record_history().await });
+    recorder.spawn(async move { recorded.admin().record_history().await });
     let api = router(node);
-    let served = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let logins = Arc::new(Semaphore::new(LOGINS_MAX));
+    let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let login_slots = Arc::new(Semaphore::new(LOGINS_MAX));
     let mut connections = JoinSet::new();
     loop {
-        let Ok(permit) = served.clone().acquire_owned().await else {
+        let Ok(permit) = connection_slots.clone().acquire_owned().await else {
             return;
         };
         while connections.try_join_next().is_some() {}
@@ -95,15 +95,15 @@ pub async fn serve_with<S, F>(
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%peer, %error, "TCP_NODELAY could not be set");
                 }
-                let (api, shaking) = (api.clone(), handshake(stream));
-                let place = Place {
-                    served: served.clone(),
-                    logins: logins.clone(),
+                let (api, handshaking) = (api.clone(), handshake(stream));
+                let slot = ConnectionSlot {
+                    connection_slots: connection_slots.clone(),
+                    login_slots: login_slots.clone(),
                     permit: Arc::new(Mutex::new(Some(permit))),
                 };
                 connections.spawn(async move {
-                    match shaking.await {
-                        Ok(stream) => serve_one(api, stream, peer, place).await,
+                    match handshaking.await {
+                        Ok(stream) => serve_connection(api, stream, peer, slot).await,
                         Err(error) => {
                             tracing::debug!(%peer, %error, "a handshake with the HTTP API failed");
                         }
@@ -119,16 +119,16 @@ pub async fn serve_with<S, F>(
     }
 }
 
-async fn serve_one(
+async fn serve_connection(
     api: Router,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     peer: SocketAddr,
-    place: Place,
+    slot: ConnectionSlot,
 ) {
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
-        request.extensions_mut().insert(place.clone());
-        if let Some(uri) = without_empty_parts(request.uri()) {
+        request.extensions_mut().insert(slot.clone());
+        if let Some(uri) = without_empty_segments(request.uri()) {
             *request.uri_mut() = uri;
         }
         TowerToHyperService::new(api.clone()).call(request)
@@ -136,14 +136,14 @@ async fn serve_one(
     let mut server = http1::Builder::new();
     server
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_DEADLINE)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX);
     let mut connection = pin!(server.serve_connection(TokioIo::new(stream), service));
-    let result = match tokio::time::timeout(LIFETIME, connection.as_mut()).await {
+    let result = match tokio::time::timeout(CONNECTION_LIFETIME, connection.as_mut()).await {
         Ok(result) => result,
         Err(_) => {
             connection.as_mut().graceful_shutdown();
-            match tokio::time::timeout(LAST_REQUEST, connection).await {
+            match tokio::time::timeout(LAST_REQUEST_TIMEOUT, connection).await {
                 Ok(result) => result,
                 Err(_) => {
                     return tracing::info!(%peer, "a connection to the HTTP API was dropped: its client reads too slowly");
@@ -172,7 +172,7 @@ fn with_default_exchange(path: &str) -> Cow<'_, str> {
 }
 
 /// The address without empty parts of its path, if it has any: `/api/queues//` is `/api/queues`.
-fn without_empty_parts(uri: &Uri) -> Option<Uri> {
+fn without_empty_segments(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     let has_empty = path.contains("//") || (path.ends_with('/') && path.len() > 1);
     if !has_empty {
@@ -183,9 +183,9 @@ fn without_empty_parts(uri: &Uri) -> Option<Uri> {
     let query = uri
         .query()
         .map_or(String::new(), |query| format!("?{query}"));
-    let tidy = format!("/{}{query}", parts.join("/"));
+    let normalized = format!("/{}{query}", parts.join("/"));
     let mut all = uri.clone().into_parts();
-    all.path_and_query = Some(PathAndQuery::try_from(tidy).ok()?);
+    all.path_and_query = Some(PathAndQuery::try_from(normalized).ok()?);
     Uri::from_parts(all).ok()
 }
 
@@ -194,26 +194,26 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_waits_for_a_login_leaves_its_place_to_others() {
-        let [served, logins] = [1, 1].map(|n| Arc::new(Semaphore::new(n)));
-        let permit = served.clone().try_acquire_owned().unwrap();
-        let place = Place {
-            served: served.clone(),
-            logins: logins.clone(),
+    async fn connection_releases_slot_while_waiting_for_login() {
+        let [connection_slots, login_slots] = [1, 1].map(|n| Arc::new(Semaphore::new(n)));
+        let permit = connection_slots.clone().try_acquire_owned().unwrap();
+        let slot = ConnectionSlot {
+            connection_slots: connection_slots.clone(),
+            login_slots: login_slots.clone(),
             permit: Arc::new(Mutex::new(Some(permit))),
         };
-        let free = || async { served.available_permits() };
-        assert_eq!(place.lend(free()).await, 1);
-        assert_eq!(served.available_permits(), 0, "it is taken again");
-        let _others = logins.try_acquire().unwrap();
-        assert_eq!(place.lend(free()).await, 0, "too many wait");
+        let free = || async { connection_slots.available_permits() };
+        assert_eq!(slot.release_during(free()).await, 1);
+        assert_eq!(connection_slots.available_permits(), 0, "it is taken again");
+        let _others = login_slots.try_acquire().unwrap();
+        assert_eq!(slot.release_during(free()).await, 0, "too many wait");
     }
 
     #[test]
-    fn empty_parts_of_a_path_are_passed_over() {
-        let tidy =
-            |uri: &str| without_empty_parts(&uri.parse().unwrap()).map(|uri| uri.to_string());
-        for (given, expected) in [
+    fn empty_path_segments_are_ignored() {
+        let normalize =
+            |uri: &str| without_empty_segments(&uri.parse().unwrap()).map(|uri| uri.to_string());
+        for (input, expected) in [
             ("/api/queues//", "/api/queues"),
             ("//api///queues/%2F/?a=//&b", "/api/queues/%2F?a=//&b"),
             ("http://host:1/api/", "http://host:1/api"),
@@ -225,10 +225,10 @@ mod tests {
             ("/api/exchanges/%2F//", "/api/exchanges/%2F"),
             ("/api/exchanges//", "/api/exchanges"),
         ] {
-            assert_eq!(tidy(given).as_deref(), Some(expected));
+            assert_eq!(normalize(input).as_deref(), Some(expected));
         }
         for fine in ["/", "/api/queues", "/api/queues/%2F/%2F%2F?x=/"] {
-            assert_eq!(tidy(fine), None);
+            assert_eq!(normalize(fine), None);
         }
     }
 }

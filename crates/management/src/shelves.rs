@@ -3,16 +3,16 @@
 //!
 //! Each takes AMQP's permissions: `read` on the queue, `configure` to pause it, and for a message
 //! that goes to another queue what a publish by that queue's name takes. A request works for
-//! [`WORK_MAX`] at most, and says `more` if it has not come to the end: then its answer's `from`,
+//! [`WORK_TIME_MAX`] at most, and says `more` if it has not come to the end: then its answer's `from`,
 //! as the query parameter of the next request, makes that go on there.
 
-use crate::access::Login;
-use crate::amqp::Got;
-use crate::bounds::Bounds;
+use crate::access::HttpLogin;
+use crate::amqp::FetchedMessage;
+use crate::bounds::ResourceLimits;
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::messages::{GOT_BYTES_MAX, described, number};
-use crate::{Shared, arguments, queues};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::messages::{FETCH_BYTES_MAX, message_json, optional_u64};
+use crate::{NodeState, arguments, queues};
 use axum::extract::State;
 use axum::http::{Method, StatusCode};
 use axum::routing::MethodRouter;
@@ -24,116 +24,128 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::QueueRef;
-use warren_model::head::Flags;
+use warren_model::head::RecordFlags;
 use warren_model::message::Message;
-use warren_node::shelves::{self, Bookmark, ShelfError, Walk};
+use warren_node::shelves::{self, Bookmark, QueueBrowser, QueueOperationError};
 use warren_node::{Node, audit};
 use warren_protocol::Properties;
-use warren_queue::calls::{Found, Shelf};
-use warren_queue::death::Origin;
-use warren_queue::headers::presented;
-use warren_queue::mark::Reason;
+use warren_queue::calls::{BrowsedMessage, MessageSet};
+use warren_queue::death::DeathOrigin;
+use warren_queue::headers::rewrite_for_delivery;
+use warren_queue::mark::DeathReason;
 
 /// How long one request moves or deletes messages.
-const WORK_MAX: Duration = Duration::from_secs(8);
+const WORK_TIME_MAX: Duration = Duration::from_secs(8);
 /// Messages that one look shows at most.
-const LOOK_MAX: u32 = 1000;
+const BROWSE_COUNT_MAX: u32 = 1000;
 
-impl From<ShelfError> for Error {
-    fn from(error: ShelfError) -> Self {
+impl From<QueueOperationError> for Error {
+    fn from(error: QueueOperationError) -> Self {
         match error {
-            ShelfError::Deleted => Self::not_found(error.to_string()),
-            ShelfError::Level | ShelfError::Unanswered | ShelfError::NotTaken => {
-                Self::unavailable(error.to_string())
-            }
+            QueueOperationError::Deleted => Self::not_found(error.to_string()),
+            QueueOperationError::Unsupported
+            | QueueOperationError::TimedOut
+            | QueueOperationError::TargetRefused => Self::unavailable(error.to_string()),
         }
     }
 }
 
 /// These routes are about parked messages; others about ready ones.
-pub(crate) fn parked(routes: MethodRouter<Arc<Node>>) -> MethodRouter<Arc<Node>> {
-    routes.layer(Extension(Shelf::Parked))
+pub(crate) fn for_parked_messages(routes: MethodRouter<Arc<Node>>) -> MethodRouter<Arc<Node>> {
+    routes.layer(Extension(MessageSet::Parked))
 }
 
 /// One request's work on a queue.
-struct Work {
+struct QueueScan {
     node: Arc<Node>,
-    login: Login,
+    login: HttpLogin,
     vhost: String,
     name: String,
-    walk: Walk,
-    until: Instant,
+    walk: QueueBrowser,
+    deadline: Instant,
     messages: u64,
     /// The place from which the next request is to go on, if the time is over.
-    from: Option<String>,
+    resume_from: Option<String>,
     /// Its name in the audit log, once it changes anything.
     action: Option<&'static str>,
 }
 
 /// Work that has failed, or whose client has left, may have changed the queue all the same.
-impl Drop for Work {
+impl Drop for QueueScan {
     fn drop(&mut self) {
         if let Some(action) = self.action {
             let detail = format!("{} messages", self.messages);
-            audit::queue_changed(&self.login.who(), action, &self.vhost, &self.name, &detail);
+            audit::queue_changed(
+                &self.login.audit_actor(),
+                action,
+                &self.vhost,
+                &self.name,
+                &detail,
+            );
         }
     }
 }
 
-impl Work {
-    fn begin(
+impl QueueScan {
+    fn start(
         node: Arc<Node>,
-        login: Login,
+        login: HttpLogin,
         (vhost, name): (String, String),
-        shelf: Option<Extension<Shelf>>,
-        parameters: &Parameters,
+        message_set: Option<Extension<MessageSet>>,
+        parameters: &QueryParams,
     ) -> Result<Self, Error> {
         let from = parameters
             .get("from")
             .map_or(Some(Bookmark::START), Bookmark::parse)
             .ok_or_else(|| Error::bad_request("from must be that of an earlier answer"))?;
-        let queue = shelves::find(&node, &login.who(), &vhost, &name, false)?;
+        let queue = shelves::find(&node, &login.audit_actor(), &vhost, &name, false)?;
         Ok(Self {
-            walk: Walk::new(
+            walk: QueueBrowser::new(
                 &node,
                 queue,
-                shelf.map_or(Shelf::Ready, |shelf| shelf.0),
+                message_set.map_or(MessageSet::Ready, |message_set| message_set.0),
                 from,
             ),
             node,
             login,
             vhost,
             name,
-            until: Instant::now() + WORK_MAX,
+            deadline: Instant::now() + WORK_TIME_MAX,
             messages: 0,
-            from: None,
+            resume_from: None,
             action: None,
         })
     }
 
     /// The next messages, until `limit` are dealt with, none is left, or the time is over.
-    async fn next(&mut self, limit: Option<u64>) -> Result<Option<Vec<Found>>, Error> {
-        let left = limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.messages));
+    async fn next_batch(
+        &mut self,
+        limit: Option<u64>,
+    ) -> Result<Option<Vec<BrowsedMessage>>, Error> {
+        let remaining = limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.messages));
         let before = self.walk.bookmark();
         let found = self
             .walk
-            .next(u32::try_from(left).unwrap_or(u32::MAX))
+            .next(u32::try_from(remaining).unwrap_or(u32::MAX))
             .await?;
-        let is_left = !found.is_empty() && Instant::now() >= self.until;
-        self.from = before.text().filter(|_| is_left);
-        Ok(Some(found).filter(|found| !found.is_empty() && self.from.is_none()))
+        let must_resume = !found.is_empty() && Instant::now() >= self.deadline;
+        self.resume_from = before.encode().filter(|_| must_resume);
+        Ok(Some(found).filter(|found| !found.is_empty() && self.resume_from.is_none()))
     }
 
     /// A queue that the user may send messages to. None if there is none of that name.
-    fn target(&self, name: &str) -> Result<Option<QueueRef>, Error> {
-        let (table, user) = (self.node.metadata().table().read(), self.login.who().user);
+    fn resolve_destination(&self, name: &str) -> Result<Option<QueueRef>, Error> {
+        let (table, user) = (
+            self.node.metadata().table().read(),
+            self.login.audit_actor().user,
+        );
         self.node
             .access()
             .check_publish(&table, &user, &self.vhost, "", name.as_bytes())?;
         if self
             .node
             .access()
-            .leaves_out(&table, &user, &self.vhost, name)
+            .skips_queue(&table, &user, &self.vhost, name)
         {
             return Err(Error::not_authorised(format!(
                 "user '{user}' may not write to queue '{name}'"
@@ -142,30 +154,30 @@ impl Work {
         let view = table.queue(&self.vhost, name);
         Ok(view.map(|view| QueueRef {
             id: view.id,
-            place: view.place,
+            location: view.place,
         }))
     }
 
-    fn end(self) -> Json<Value> {
-        let mut answer = json!({"messages": self.messages, "more": self.from.is_some()});
-        if let Some(from) = &self.from {
-            answer["from"] = json!(from);
+    fn finish(self) -> Json<Value> {
+        let mut response = json!({"messages": self.messages, "more": self.resume_from.is_some()});
+        if let Some(from) = &self.resume_from {
+            response["from"] = json!(from);
         }
-        Json(answer)
+        Json(response)
     }
 }
 
 /// Pauses a queue (PUT), or lets it deliver again.
 pub(crate) async fn pause(
-    State(node): Shared,
+    State(node): NodeState,
     method: Method,
-    Extension(login): Extension<Login>,
-    Names((vhost, name)): Names<(String, String)>,
+    Extension(login): Extension<HttpLogin>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
-    let (who, paused) = (login.who(), method == Method::PUT);
+    let (actor, paused) = (login.audit_actor(), method == Method::PUT);
     shelves::pause(
         &node,
-        shelves::find(&node, &who, &vhost, &name, true)?,
+        shelves::find(&node, &actor, &vhost, &name, true)?,
         paused,
     )
     .await?;
@@ -174,47 +186,52 @@ pub(crate) async fn pause(
     } else {
         "queue.resume"
     };
-    audit::queue_changed(&who, action, &vhost, &name, "");
+    audit::queue_changed(&actor, action, &vhost, &name, "");
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Shows the first messages. They stay as they are.
-pub(crate) async fn look(
-    State(node): Shared,
-    Extension(login): Extension<Login>,
-    Extension(bounds): Extension<Bounds>,
-    shelf: Option<Extension<Shelf>>,
-    Names(names): Names<(String, String)>,
-    parameters: Parameters,
+pub(crate) async fn browse(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    Extension(bounds): Extension<ResourceLimits>,
+    message_set: Option<Extension<MessageSet>>,
+    PathParams(names): PathParams<(String, String)>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    let mut work = Work::begin(node, login, names, shelf, &parameters)?;
-    let up_to = |name, max: u32| {
-        let given = parameters
+    let mut scan = QueueScan::start(node, login, names, message_set, &parameters)?;
+    let bounded_param = |name, max: u32| {
+        let parsed = parameters
             .get(name)
             .map(|text| text.parse().ok().filter(|n| *n <= max));
-        let wrong = || Error::bad_request(format!("{name} must be a whole number from 0 to {max}"));
-        given
-            .map(|number: Option<u32>| number.ok_or_else(wrong))
+        let invalid =
+            || Error::bad_request(format!("{name} must be a whole number from 0 to {max}"));
+        parsed
+            .map(|number: Option<u32>| number.ok_or_else(invalid))
             .transpose()
     };
-    let count = up_to("count", LOOK_MAX)?.unwrap_or(10);
-    let truncate = up_to("truncate", u32::MAX)?.map(|bytes| bytes as usize);
-    let (mut rows, mut bytes, mut memory) = (Vec::new(), 0, bounds.memory(0)?);
-    while bytes < GOT_BYTES_MAX
-        && let Some(found) = work.next(Some(count.into())).await?
+    let count = bounded_param("count", BROWSE_COUNT_MAX)?.unwrap_or(10);
+    let truncate = bounded_param("truncate", u32::MAX)?.map(|bytes| bytes as usize);
+    let (mut rows, mut bytes, mut memory) = (Vec::new(), 0, bounds.reserve_memory(0)?);
+    while bytes < FETCH_BYTES_MAX
+        && let Some(found) = scan.next_batch(Some(count.into())).await?
     {
         let size = found.iter().map(|found| found.record.len()).sum();
-        memory.merge(bounds.memory(size)?);
-        (bytes, work.messages) = (bytes + size, work.messages + found.len() as u64);
-        rows.extend(found.iter().filter_map(|found| row(found, truncate)));
+        memory.merge(bounds.reserve_memory(size)?);
+        (bytes, scan.messages) = (bytes + size, scan.messages + found.len() as u64);
+        rows.extend(
+            found
+                .iter()
+                .filter_map(|found| browsed_message_json(found, truncate)),
+        );
     }
     Ok(Json(rows.into()))
 }
 
-fn row(found: &Found, truncate: Option<usize>) -> Option<Value> {
-    let shown = presented(&found.record, None);
-    let message = Message::read(shown.as_deref().unwrap_or(&found.record), 0).ok()?;
-    let got = Got {
+fn browsed_message_json(found: &BrowsedMessage, truncate: Option<usize>) -> Option<Value> {
+    let as_delivered = rewrite_for_delivery(&found.record, None);
+    let message = Message::read(as_delivered.as_deref().unwrap_or(&found.record), 0).ok()?;
+    let fetched = FetchedMessage {
         redelivered: found.redelivered,
         exchange: String::from_utf8_lossy(message.exchange).into(),
         routing_key: String::from_utf8_lossy(message.routing_key).into(),
@@ -225,7 +242,7 @@ fn row(found: &Found, truncate: Option<usize>) -> Option<Value> {
     // A text that is cut within a character would be shown as base64.
     let text = std::str::from_utf8(message.body).ok();
     let truncate = truncate.map(|bytes| text.map_or(bytes, |text| text.floor_char_boundary(bytes)));
-    let mut row = described(got, false, truncate);
+    let mut row = message_json(fetched, false, truncate);
     let fields = row.as_object_mut()?;
     fields.remove("message_count");
     fields.insert("age_ms".into(), found.age_ms.into());
@@ -239,68 +256,72 @@ fn row(found: &Found, truncate: Option<usize>) -> Option<Value> {
 
 /// Deletes the parked messages (DELETE), or makes them ready again.
 pub(crate) async fn unpark(
-    State(node): Shared,
+    State(node): NodeState,
     method: Method,
-    Extension(login): Extension<Login>,
-    Names(names): Names<(String, String)>,
-    parameters: Parameters,
+    Extension(login): Extension<HttpLogin>,
+    PathParams(names): PathParams<(String, String)>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    let shelf = Some(Extension(Shelf::Parked));
-    let mut work = Work::begin(node, login, names, shelf, &parameters)?;
-    let deletes = method == Method::DELETE;
-    work.action = Some(if deletes {
+    let message_set = Some(Extension(MessageSet::Parked));
+    let mut scan = QueueScan::start(node, login, names, message_set, &parameters)?;
+    let is_delete = method == Method::DELETE;
+    scan.action = Some(if is_delete {
         "parked.delete"
     } else {
         "parked.return"
     });
-    while let Some(found) = work.next(None).await? {
+    while let Some(found) = scan.next_batch(None).await? {
         let positions = found.iter().map(|found| found.cursor.position).collect();
-        work.messages += if deletes {
-            work.walk.remove(positions).await?
+        scan.messages += if is_delete {
+            scan.walk.remove(positions).await?
         } else {
-            work.walk.unpark(positions).await?
+            scan.walk.unpark(positions).await?
         };
     }
-    Ok(work.end())
+    Ok(scan.finish())
 }
 
 /// Moves messages to another queue.
 pub(crate) async fn move_to(
-    State(node): Shared,
-    Extension(login): Extension<Login>,
-    shelf: Option<Extension<Shelf>>,
-    Names(names): Names<(String, String)>,
-    parameters: Parameters,
-    body: Body,
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    message_set: Option<Extension<MessageSet>>,
+    PathParams(names): PathParams<(String, String)>,
+    parameters: QueryParams,
+    body: JsonBody,
 ) -> Result<Json<Value>, Error> {
-    let mut work = Work::begin(node, login, names, shelf, &parameters)?;
-    let (name, limit) = (body.text("queue")?, number(&body, "count")?);
-    let target = work
-        .target(name)?
-        .ok_or_else(|| queues::none(&work.vhost, name))?;
-    work.action = Some("message.move");
-    while let Some(found) = work.next(limit).await? {
-        let parcels = found
-            .iter()
-            .filter_map(|f| Some((f.cursor.position, resent(&f.record, None)?, target)));
-        work.walk
-            .carry(parcels.collect(), &mut work.messages)
+    let mut scan = QueueScan::start(node, login, names, message_set, &parameters)?;
+    let (name, limit) = (body.required_str("queue")?, optional_u64(&body, "count")?);
+    let target = scan
+        .resolve_destination(name)?
+        .ok_or_else(|| queues::queue_not_found(&scan.vhost, name))?;
+    scan.action = Some("message.move");
+    while let Some(found) = scan.next_batch(limit).await? {
+        let outgoing = found.iter().filter_map(|f| {
+            Some((
+                f.cursor.position,
+                record_for_resend(&f.record, None)?,
+                target,
+            ))
+        });
+        scan.walk
+            .move_messages(outgoing.collect(), &mut scan.messages)
             .await?;
     }
-    Ok(work.end())
+    Ok(scan.finish())
 }
 
 /// A record for another queue: as a consumer would get it, so that it is not delayed again, and as
 /// it was addressed where it came from. Its history goes on.
-fn resent(record: &[u8], origin: Option<Origin<'_>>) -> Option<Bytes> {
-    let (shown, mut resent) = (presented(record, None), Vec::new());
-    let mut message = Message::read(shown.as_deref().unwrap_or(record), 0).ok()?;
+fn record_for_resend(record: &[u8], origin: Option<DeathOrigin<'_>>) -> Option<Bytes> {
+    let (as_delivered, mut resent) = (rewrite_for_delivery(record, None), Vec::new());
+    let mut message = Message::read(as_delivered.as_deref().unwrap_or(record), 0).ok()?;
     if let Some(origin) = origin {
         (message.exchange, message.routing_key) = (origin.exchange, origin.routing_key);
     }
     message.append(&mut resent);
-    for flag in [Flags::DEAD_LETTER, Flags::KEYS_REPLACED] {
-        if Flags::of(record).has(flag) {
+    for flag in [RecordFlags::DEAD_LETTER, RecordFlags::KEYS_REPLACED] {
+        if RecordFlags::of(record).has(flag) {
             flag.set_in(&mut resent);
         }
     }
@@ -308,7 +329,7 @@ fn resent(record: &[u8], origin: Option<Origin<'_>>) -> Option<Bytes> {
 }
 
 /// The dead letters that are to go home.
-struct Filter {
+struct DeadLetterFilter {
     reason: Option<String>,
     age_ms: std::ops::RangeInclusive<u64>,
     headers: Map<String, Value>,
@@ -316,9 +337,12 @@ struct Filter {
     foreign: bool,
 }
 
-impl Filter {
-    fn of(body: &Body) -> Result<Self, Error> {
-        let (reason, reasons) = (body.optional_text("reason")?, Reason::ALL.map(Reason::name));
+impl DeadLetterFilter {
+    fn parse(body: &JsonBody) -> Result<Self, Error> {
+        let (reason, reasons) = (
+            body.optional_str("reason")?,
+            DeathReason::ALL.map(DeathReason::name),
+        );
         if reason.is_some_and(|reason| !reasons.contains(&reason)) {
             return Err(Error::bad_request(format!(
                 "reason must be one of {}",
@@ -331,16 +355,16 @@ impl Filter {
             .map_or(Some(Map::new()), |headers| headers.as_object().cloned());
         Ok(Self {
             reason: reason.map(str::to_owned),
-            age_ms: number(body, "min_age_ms")?.unwrap_or(0)
-                ..=number(body, "max_age_ms")?.unwrap_or(u64::MAX),
+            age_ms: optional_u64(body, "min_age_ms")?.unwrap_or(0)
+                ..=optional_u64(body, "max_age_ms")?.unwrap_or(u64::MAX),
             headers: headers.ok_or_else(|| Error::bad_request("headers must be an object"))?,
             foreign: body.flag("foreign")?,
         })
     }
 
     /// Where a message came from, if it is a dead letter that is to go there.
-    fn origin<'a>(&self, found: &'a Found) -> Option<Origin<'a>> {
-        if !self.foreign && !Flags::of(&found.record).has(Flags::DEAD_LETTER) {
+    fn matching_origin<'a>(&self, found: &'a BrowsedMessage) -> Option<DeathOrigin<'a>> {
+        if !self.foreign && !RecordFlags::of(&found.record).has(RecordFlags::DEAD_LETTER) {
             return None;
         }
         let headers = Properties::parse(Message::read(&found.record, 0).ok()?.properties)
@@ -352,59 +376,68 @@ impl Filter {
                 .iter()
                 .all(|(name, value)| name != "BCC" && all.get(name) == Some(value))
         };
-        let has_reason = |origin: &Origin<'_>| {
+        let has_reason = |origin: &DeathOrigin<'_>| {
             self.reason
                 .as_ref()
                 .is_none_or(|r| r.as_bytes() == origin.reason)
         };
-        Origin::of(headers).filter(|origin| {
+        DeathOrigin::from_headers(headers).filter(|origin| {
             has_reason(origin) && has_headers && self.age_ms.contains(&found.age_ms)
         })
     }
 }
 
 /// Sends dead letters back to the queues that they last died in. Those whose queue is gone stay.
-pub(crate) async fn return_home(
-    State(node): Shared,
-    Extension(login): Extension<Login>,
-    Names(names): Names<(String, String)>,
-    parameters: Parameters,
-    body: Body,
+pub(crate) async fn return_dead_letters(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    PathParams(names): PathParams<(String, String)>,
+    parameters: QueryParams,
+    body: JsonBody,
 ) -> Result<Json<Value>, Error> {
-    let mut work = Work::begin(node, login, names, None, &parameters)?;
-    let (filter, is_dry) = (Filter::of(&body)?, body.flag("dry_run")?);
-    work.action = (!is_dry).then_some("message.return");
-    let mut homes: BTreeMap<String, (Option<QueueRef>, u64)> = BTreeMap::new();
-    while let Some(found) = work.next(None).await? {
-        let mut parcels = Vec::new();
-        for (found, origin) in found.iter().filter_map(|f| Some((f, filter.origin(f)?))) {
+    let mut scan = QueueScan::start(node, login, names, None, &parameters)?;
+    let (filter, is_dry_run) = (DeadLetterFilter::parse(&body)?, body.flag("dry_run")?);
+    scan.action = (!is_dry_run).then_some("message.return");
+    let mut source_queues: BTreeMap<String, (Option<QueueRef>, u64)> = BTreeMap::new();
+    while let Some(found) = scan.next_batch(None).await? {
+        let mut outgoing = Vec::new();
+        for (found, origin) in found
+            .iter()
+            .filter_map(|f| Some((f, filter.matching_origin(f)?)))
+        {
             let name = String::from_utf8_lossy(origin.queue);
-            let home = homes
-                .get(&*name)
-                .map_or_else(|| work.target(&name), |(home, _)| Ok(*home))?;
-            homes.entry(name.into()).or_insert((home, 0)).1 += 1;
-            parcels.extend(home.and_then(|home| {
+            let source_queue = source_queues.get(&*name).map_or_else(
+                || scan.resolve_destination(&name),
+                |(source_queue, _)| Ok(*source_queue),
+            )?;
+            source_queues
+                .entry(name.into())
+                .or_insert((source_queue, 0))
+                .1 += 1;
+            outgoing.extend(source_queue.and_then(|source_queue| {
                 Some((
                     found.cursor.position,
-                    resent(&found.record, Some(origin))?,
-                    home,
+                    record_for_resend(&found.record, Some(origin))?,
+                    source_queue,
                 ))
             }));
         }
-        if is_dry {
-            work.messages += parcels.len() as u64;
-        } else if !parcels.is_empty() {
-            work.walk.carry(parcels, &mut work.messages).await?;
+        if is_dry_run {
+            scan.messages += outgoing.len() as u64;
+        } else if !outgoing.is_empty() {
+            scan.walk
+                .move_messages(outgoing, &mut scan.messages)
+                .await?;
         }
     }
-    let mut answer = work.end();
-    for (field, is_there) in [("queues", true), ("missing", false)] {
-        let homes = homes
+    let mut response = scan.finish();
+    for (field, exists) in [("queues", true), ("missing", false)] {
+        let source_queues = source_queues
             .iter()
-            .filter(|(_, (home, _))| home.is_some() == is_there);
-        answer[field] = homes
+            .filter(|(_, (source_queue, _))| source_queue.is_some() == exists);
+        response[field] = source_queues
             .map(|(name, (_, count))| (name.clone(), *count))
             .collect();
     }
-    Ok(answer)
+    Ok(response)
 }

@@ -8,8 +8,8 @@ use tracing::field::Empty;
 use warren_node::spans::{self, TARGET};
 
 /// Puts a request into a span of its own; what it changes is below that.
-pub(crate) async fn of_request(request: Request, next: Next) -> Response {
-    if !spans::are_on() {
+pub(crate) async fn trace_request(request: Request, next: Next) -> Response {
+    if !spans::is_enabled() {
         return next.run(request).await;
     }
     let route = request.extensions().get::<MatchedPath>();

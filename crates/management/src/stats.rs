@@ -1,33 +1,33 @@
 //! RabbitMQ's form of counters with rates: `"publish": 3, "publish_details": {"rate": 0.2}`.
 
 use serde_json::{Map, Value, json};
-use warren_node::{MessageStats, Rated};
+use warren_node::{CountAndRate, MessageStats};
 
 /// Deliveries and gets: the sum that RabbitMQ calls `deliver_get`.
 const DELIVERED: [&str; 4] = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
 
 /// `message_stats`: only what has ever happened, as in RabbitMQ.
-pub(crate) fn described(stats: &MessageStats) -> Value {
+pub(crate) fn message_stats_json(stats: &MessageStats) -> Value {
     let mut fields = Map::new();
     for (name, rated) in stats {
-        put(&mut fields, name, *rated);
+        put_counter(&mut fields, name, *rated);
     }
-    if let Some(sum) = delivered(stats) {
-        put(&mut fields, "deliver_get", sum);
+    if let Some(sum) = sum_deliveries(stats) {
+        put_counter(&mut fields, "deliver_get", sum);
     }
     Value::Object(fields)
 }
 
-fn delivered(stats: &MessageStats) -> Option<Rated> {
+fn sum_deliveries(stats: &MessageStats) -> Option<CountAndRate> {
     let parts = DELIVERED.iter().filter_map(|name| stats.get(*name));
-    parts.copied().reduce(|a, b| Rated {
+    parts.copied().reduce(|a, b| CountAndRate {
         total: a.total + b.total,
         rate: a.rate + b.rate,
     })
 }
 
 /// A counter and its rate.
-pub(crate) fn put(fields: &mut Map<String, Value>, name: &str, rated: Rated) {
+pub(crate) fn put_counter(fields: &mut Map<String, Value>, name: &str, rated: CountAndRate) {
     fields.insert(name.to_owned(), json!(rated.total));
     fields.insert(format!("{name}_details"), json!({"rate": rated.rate}));
 }
@@ -37,8 +37,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_delivered_and_got_is_summed_up() {
-        let rated = |total, rate| Rated { total, rate };
+    fn deliver_get_sums_deliveries_and_gets() {
+        let rated = |total, rate| CountAndRate { total, rate };
         let stats = MessageStats::from([
             ("ack".to_owned(), rated(1, 0.0)),
             ("deliver".to_owned(), rated(2, 0.5)),
@@ -50,7 +50,7 @@ mod tests {
             "get_no_ack": 3, "get_no_ack_details": {"rate": 1.0},
             "deliver_get": 5, "deliver_get_details": {"rate": 1.5},
         });
-        assert_eq!(described(&stats), expected);
-        assert_eq!(described(&MessageStats::new()), json!({}));
+        assert_eq!(message_stats_json(&stats), expected);
+        assert_eq!(message_stats_json(&MessageStats::new()), json!({}));
     }
 }

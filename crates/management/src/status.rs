@@ -3,8 +3,8 @@
 
 use crate::access::Access;
 use crate::error::Error;
-use crate::extract::Parameters;
-use crate::{PEERS_DEADLINE, Shared, arguments, majorities, membership, replicas};
+use crate::extract::QueryParams;
+use crate::{NodeState, PEER_TIMEOUT, arguments, majorities, membership, replicas};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -15,47 +15,47 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use warren_model::command::Destination;
 use warren_model::{NodeId, Refusal, ShardId};
-use warren_node::{Node, NodeInfo, Observed, Ownership, Standing};
+use warren_node::{LeaderDirectory, Node, NodeInfo, NodeResponses, RollbackStatus};
 use warren_protocol::{OwnedTable, Properties, Table as FieldTable, reply_name};
-use warren_routing::{BindingExplanation, Publish, RouteError, Step, Table, Via};
+use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteStep, Table};
 
 /// Whether this node serves: for load balancers and for those who wait for it. Needs no login.
-pub(crate) async fn health(State(node): Shared) -> Response {
+pub(crate) async fn health(State(node): NodeState) -> Response {
     let failure = node.storage_failure();
     if node.metadata().may_route() && !node.is_stopping() && failure.is_none() {
         return Json(json!({"status": "ok"})).into_response();
     }
     let reason = match failure {
         Some(failure) => format!("{failure}; the node starts again when there is room"),
-        None => why_not(&node),
+        None => not_ready_reason(&node),
     };
     let body = json!({"status": "unavailable", "reason": reason});
     (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
 }
 
-pub(crate) fn why_not(node: &Node) -> String {
-    let (status, standing) = (node.metadata().status(), node.metadata().standing());
-    let awaited = node.metadata().awaited().join(", ");
-    let why = if node.is_stopping() {
+pub(crate) fn not_ready_reason(node: &Node) -> String {
+    let (status, rollback_status) = (node.metadata().status(), node.metadata().rollback_status());
+    let awaited = node.metadata().awaited_peers().join(", ");
+    let reason = if node.is_stopping() {
         "this node is stopping"
-    } else if let Standing::Older { .. } = standing {
+    } else if let RollbackStatus::RolledBack { .. } = rollback_status {
         "this node's data is older than it was, as if a copy of it had been put back: it takes part in nothing until the others have everything, and is then given all of it anew"
     } else if !awaited.is_empty() {
         &format!("this node's data may be a copy, so it waits for all other nodes: start {awaited}")
     } else if status.cluster.is_none() {
         "this node has not founded or joined a cluster yet"
-    } else if status.leader.is_none() || standing == Standing::Open {
+    } else if status.leader.is_none() || rollback_status == RollbackStatus::Pending {
         "no leader of the metadata group is known: a majority of the nodes cannot be reached"
     } else if node.metadata().is_marked_down() {
         "the cluster has marked this node down; it is coming back under a new incarnation"
     } else {
         "this node has no lease: it is catching up with the cluster, or cut off"
     };
-    why.to_owned()
+    reason.to_owned()
 }
 
 /// The table's digest with the index that it belongs to: equal indices must have equal digests.
-pub(crate) async fn digest(State(node): Shared) -> Json<Value> {
+pub(crate) async fn digest(State(node): NodeState) -> Json<Value> {
     let table = node.metadata().table().read();
     Json(
         json!({"node": node.name(), "applied_index": table.index(), "digest": hex(&table.digest()), "ring_epoch": table.epoch()}),
@@ -65,21 +65,21 @@ pub(crate) async fn digest(State(node): Shared) -> Json<Value> {
 /// The ring's members, where each shard's replicas are, who leads it and who should, as this node
 /// has heard. A member is up if the table says so and it answers. A shard has a leader only while
 /// that and most of its replicas are up: nobody announces that it has none.
-pub(crate) async fn ring(State(node): Shared) -> Result<Json<Value>, Error> {
-    let observed = node.operators().processes(PEERS_DEADLINE).await;
+pub(crate) async fn ring(State(node): NodeState) -> Result<Json<Value>, Error> {
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
-    let ownership = node.ownership(&table);
-    let is_up = |id: &NodeId| table.node(*id).is_some_and(|n| n.up) && observed.has_answered(*id);
+    let ownership = node.queue_leaders(&table);
+    let is_up = |id: &NodeId| table.node(*id).is_some_and(|n| n.up) && reports.has_responded(*id);
     let has_majority = |shard| {
         let replicas = table.placement(shard).map(|placed| &placed.replicas);
         replicas.is_none_or(|all| 2 * all.iter().filter(|id| is_up(id)).count() > all.len())
     };
-    let leaders: Vec<Option<NodeId>> = (ownership.of_shards().zip((0..).map(ShardId)))
+    let leaders: Vec<Option<NodeId>> = (ownership.shard_leaders().zip((0..).map(ShardId)))
         .map(|(leader, shard)| leader.filter(|id| is_up(id) && has_majority(shard)))
         .collect();
-    let mut owned: BTreeMap<NodeId, u32> = BTreeMap::new();
-    for owner in leaders.iter().flatten() {
-        *owned.entry(*owner).or_default() += 1;
+    let mut shards_led: BTreeMap<NodeId, u32> = BTreeMap::new();
+    for leader in leaders.iter().flatten() {
+        *shards_led.entry(*leader).or_default() += 1;
     }
     let members = table.nodes().map(|member| {
         json!({
@@ -88,11 +88,11 @@ pub(crate) async fn ring(State(node): Shared) -> Result<Json<Value>, Error> {
             "address": member.address,
             "up": is_up(&member.id),
             "incarnation": member.incarnation.0,
-            "shards_owned": owned.get(&member.id).copied().unwrap_or(0),
+            "shards_owned": shards_led.get(&member.id).copied().unwrap_or(0),
         })
     });
     let name = |id: NodeId| table.node(id).map(|node| node.name.as_str());
-    let owners = leaders.iter().map(|owner| owner.and_then(name));
+    let leader_names = leaders.iter().map(|leader| leader.and_then(name));
     let shards = leaders
         .iter()
         .zip(ownership.preferred())
@@ -107,7 +107,7 @@ pub(crate) async fn ring(State(node): Shared) -> Result<Json<Value>, Error> {
                 "replicas": replicas.map(|names| names.collect::<Vec<_>>()),
             })
         });
-    let given = replicas::given(&table).map(|(shard, from, to)| {
+    let overrides = replicas::leadership_overrides(&table).map(|(shard, from, to)| {
         json!({
             "shard": shard.0,
             "what": "leadership",
@@ -119,35 +119,39 @@ pub(crate) async fn ring(State(node): Shared) -> Result<Json<Value>, Error> {
         "epoch": ownership.epoch(),
         "shards": ownership.shards(),
         "members": members.collect::<Vec<_>>(),
-        "owners": owners.collect::<Vec<_>>(),
+        "owners": leader_names.collect::<Vec<_>>(),
         "placements": shards.collect::<Vec<_>>(),
-        "moves": moves(&table, &ownership, &observed),
-        "given": given.collect::<Vec<_>>(),
+        "moves": pending_moves(&table, &ownership, &reports),
+        "given": overrides.collect::<Vec<_>>(),
     })))
 }
 
 /// The moves that are to come.
-pub(crate) async fn plan(State(node): Shared) -> Result<Json<Value>, Error> {
-    let observed = node.operators().processes(PEERS_DEADLINE).await;
+pub(crate) async fn plan(State(node): NodeState) -> Result<Json<Value>, Error> {
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
-    let ownership = node.ownership(&table);
+    let ownership = node.queue_leaders(&table);
     Ok(Json(
-        json!({"epoch": ownership.epoch(), "moves": moves(&table, &ownership, &observed)}),
+        json!({"epoch": ownership.epoch(), "moves": pending_moves(&table, &ownership, &reports)}),
     ))
 }
 
 /// Replicas that are on their way, by their shards' leaders; and leadership that is to go home, which it does when its node has caught up.
-fn moves(table: &Table, ownership: &Ownership, observed: &Observed<NodeInfo>) -> Vec<Value> {
-    let row = |shard: u16, what: &str, from: Option<NodeId>, to: Option<NodeId>| {
+fn pending_moves(
+    table: &Table,
+    ownership: &LeaderDirectory,
+    reports: &NodeResponses<NodeInfo>,
+) -> Vec<Value> {
+    let row = |shard: u16, kind: &str, from: Option<NodeId>, to: Option<NodeId>| {
         // One that has been forgotten has no name any more.
         let name = |id: NodeId| {
-            let known = table.node(id);
-            known.map_or_else(|| id.to_string(), |node| node.name.clone())
+            let record = table.node(id);
+            record.map_or_else(|| id.to_string(), |node| node.name.clone())
         };
-        json!({"shard": shard, "what": what, "from": from.map(name), "to": to.map(name)})
+        json!({"shard": shard, "what": kind, "from": from.map(name), "to": to.map(name)})
     };
-    let told = observed.answers.iter();
-    let replicas = told.flat_map(|(_, process)| &process.replica_moves);
+    let node_reports = reports.responses.iter();
+    let replicas = node_reports.flat_map(|(_, process)| &process.replica_moves);
     let replicas = replicas.map(|replica| {
         let node = Some(NodeId(replica.node));
         let (from, to) = if replica.arrives {
@@ -158,7 +162,7 @@ fn moves(table: &Table, ownership: &Ownership, observed: &Observed<NodeInfo>) ->
         row(replica.shard, "replica", from, to)
     });
     let leaderships = ownership
-        .of_shards()
+        .shard_leaders()
         .zip(ownership.preferred())
         .zip(0u16..)
         .filter(|((leader, preferred), _)| preferred.is_some() && leader != preferred)
@@ -168,8 +172,8 @@ fn moves(table: &Table, ownership: &Ownership, observed: &Observed<NodeInfo>) ->
 
 /// The metadata group as this node sees it. A member is up if the table says so and it answers.
 pub(crate) async fn cluster(
-    State(node): Shared,
-    parameters: Parameters,
+    State(node): NodeState,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let critical = async {
         match parameters.is_true("health") {
@@ -178,33 +182,33 @@ pub(crate) async fn cluster(
         }
     };
     // Both at once: each may wait for a node that hangs.
-    let (observed, critical) = tokio::join!(node.operators().processes(PEERS_DEADLINE), critical);
+    let (reports, critical) = tokio::join!(node.admin().processes(PEER_TIMEOUT), critical);
     let status = node.metadata().status();
     let table = node.metadata().table().read();
     let members = status.members.iter().map(|member| {
-        let known = table.node(member.node);
+        let record = table.node(member.node);
         let mut entry = json!({
             "name": member.name,
             "node": member.node.to_string(),
-            "address": known.map(|known| &known.address),
-            "amqp": known.map(|known| reachable(&known.amqp, &known.address)),
-            "http": known.map(|known| reachable(&known.http, &known.address)),
-            "up": member.up && observed.has_answered(member.node),
+            "address": record.map(|record| &record.address),
+            "amqp": record.map(|record| reachable_address(&record.amqp, &record.address)),
+            "http": record.map(|record| reachable_address(&record.http, &record.address)),
+            "up": member.up && reports.has_responded(member.node),
             "linked": member.linked,
             "voter": member.voter,
-            "level": member.knows.map(|level| level.0),
-            "incarnation": known.map(|known| known.incarnation.0),
+            "level": member.max_level.map(|level| level.0),
+            "incarnation": record.map(|record| record.incarnation.0),
             "last_seen_ms": member.last_seen.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
         });
-        let process = observed.of(member.node);
+        let process = reports.get(member.node);
         if let Some((process, critical)) = process.zip(critical.as_ref()) {
-            entry["health"] = health_of(process, critical.contains(&member.node));
+            entry["health"] = member_health_json(process, critical.contains(&member.node));
             if member.node == node.id() && !process.serves && process.storage_failure.is_none() {
-                entry["health"]["problem"] = json!(why_not(&node));
+                entry["health"]["problem"] = json!(not_ready_reason(&node));
             }
         }
         let replicas = process.and_then(|process| process.replicas);
-        membership::add(&mut entry, &node, &table, member.node, replicas);
+        membership::add_share_fields(&mut entry, &node, &table, member.node, replicas);
         entry
     });
     let leader = status
@@ -225,9 +229,12 @@ pub(crate) async fn cluster(
 }
 
 /// A member's health by its own word, for those who can ask this node only.
-fn health_of(process: &NodeInfo, is_critical: bool) -> Value {
+fn member_health_json(process: &NodeInfo, is_critical: bool) -> Value {
     let alarms = [(process.alarm, "memory"), (process.low_on_disk, "disk")];
-    let alarms = alarms.iter().filter(|(low, _)| *low).map(|(_, of)| of);
+    let alarms = alarms
+        .iter()
+        .filter(|(low, _)| *low)
+        .map(|(_, resource)| resource);
     json!({
         "serves": process.serves && process.storage_failure.is_none(),
         "problem": process.storage_failure,
@@ -239,7 +246,7 @@ fn health_of(process: &NodeInfo, is_critical: bool) -> Value {
 
 /// Where others reach a member's listener. One that listens at any address is at the host of the
 /// member's link: dialling 0.0.0.0 leads to the caller's own machine.
-pub(crate) fn reachable(listener: &str, link: &str) -> String {
+pub(crate) fn reachable_address(listener: &str, link: &str) -> String {
     match (listener.parse::<SocketAddr>(), link.rsplit_once(':')) {
         (Ok(any), Some((host, _))) if any.ip().is_unspecified() => format!("{host}:{}", any.port()),
         _ => listener.to_owned(),
@@ -248,9 +255,9 @@ pub(crate) fn reachable(listener: &str, link: &str) -> String {
 
 /// Where a message would go, and why.
 pub(crate) async fn explain(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let text = |name| parameters.get(name).unwrap_or_default();
     let (vhost, exchange, key) = (
@@ -281,10 +288,10 @@ pub(crate) async fn explain(
     let keys = [key.as_bytes()];
     let user = parameters.get("user");
     if let Some(user) = user {
-        access.own_or_administrator(user)?;
+        access.require_self_or_administrator(user)?;
     }
     let table = node.metadata().table().read();
-    access.enter(&table, vhost)?;
+    access.require_vhost_access(&table, vhost)?;
     if let Some(user) = user.filter(|user| table.user(user).is_none()) {
         return Err(Error::not_found(format!("no user '{user}'")));
     }
@@ -294,7 +301,7 @@ pub(crate) async fn explain(
         routing_keys: &keys,
         properties: &properties,
     });
-    let ownership = node.ownership(&table);
+    let ownership = node.queue_leaders(&table);
     let refused = user.and_then(|user| {
         node.access()
             .check_publish(&table, user, vhost, exchange, key.as_bytes())
@@ -302,11 +309,11 @@ pub(crate) async fn explain(
     });
     let queues = explanation.queues.iter().map(|(target, name)| {
         let owner = ownership
-            .of_place(target.place)
+            .leader_of(target.place)
             .and_then(|owner| table.node(owner));
         let mut row = json!({"name": name, "node": owner.map(|owner| &owner.name)});
         if let Some(user) = user {
-            row["left_out"] = json!(node.access().leaves_out(&table, user, vhost, name));
+            row["left_out"] = json!(node.access().skips_queue(&table, user, vhost, name));
         }
         row
     });
@@ -314,10 +321,10 @@ pub(crate) async fn explain(
     let unroutable = explanation
         .queues
         .is_empty()
-        .then(|| why_nowhere(vhost, key, &explanation.steps));
+        .then(|| unroutable_reason(vhost, key, &explanation.steps));
     // Permissions are checked before the exchange is looked up.
     let failed = explanation.error.as_ref().map(RouteError::refusal);
-    let error = refused.or(failed).map(|refusal| error(&refusal));
+    let error = refused.or(failed).map(|refusal| format_refusal(&refusal));
     let unroutable = unroutable.filter(|_| error.is_none());
     let (applied_index, ring_epoch) = (table.index(), ownership.epoch());
     drop(table);
@@ -334,43 +341,43 @@ pub(crate) async fn explain(
         "error": error,
         "unroutable": unroutable,
         "queues": queues,
-        "steps": explanation.steps.iter().map(step).collect::<Vec<_>>(),
+        "steps": explanation.steps.iter().map(step_json).collect::<Vec<_>>(),
     })))
 }
 
 /// Why a message that nothing forbids reaches no queue: what there is at each exchange that it came to and did not leave.
-fn why_nowhere(vhost: &str, key: &str, steps: &[Step]) -> String {
-    let ends = |step: &&Step| !step.bindings.iter().any(|binding| binding.matched);
-    let reason = |step: &Step| match (step.exchange.as_str(), step.bindings.is_empty()) {
+fn unroutable_reason(vhost: &str, key: &str, steps: &[RouteStep]) -> String {
+    let is_dead_end = |step: &&RouteStep| !step.bindings.iter().any(|binding| binding.matched);
+    let reason = |step: &RouteStep| match (step.exchange.as_str(), step.bindings.is_empty()) {
         ("", _) => format!("there is no queue '{key}' in vhost '{vhost}'"),
         (exchange, true) => format!("nothing is bound from exchange '{exchange}'"),
         (exchange, false) => format!("no binding of exchange '{exchange}' matches"),
     };
-    let reasons: Vec<String> = steps.iter().filter(ends).map(reason).collect();
+    let reasons: Vec<String> = steps.iter().filter(is_dead_end).map(reason).collect();
     reasons.join("; ")
 }
 
-fn error(refusal: &Refusal) -> String {
+fn format_refusal(refusal: &Refusal) -> String {
     format!("{} - {}", reply_name(refusal.code), refusal.text)
 }
 
-fn step(step: &Step) -> Value {
+fn step_json(step: &RouteStep) -> Value {
     let via = match &step.via {
-        Via::Publish => json!("publish"),
-        Via::Binding { from } => json!({"binding_from": from}),
-        Via::Alternate { of } => json!({"alternate_of": of}),
+        ReachedVia::Publish => json!("publish"),
+        ReachedVia::Binding { from } => json!({"binding_from": from}),
+        ReachedVia::Alternate { of } => json!({"alternate_of": of}),
     };
     json!({
         "exchange": step.exchange,
         "type": step.kind,
         "via": via,
-        "bindings": step.bindings.iter().map(binding).collect::<Vec<_>>(),
+        "bindings": step.bindings.iter().map(binding_json).collect::<Vec<_>>(),
         "alternate": step.alternate,
         "alternate_outcome": step.alternate_outcome,
     })
 }
 
-fn binding(binding: &BindingExplanation) -> Value {
+fn binding_json(binding: &BindingExplanation) -> Value {
     let (kind, name) = match &binding.destination {
         Destination::Queue(name) => ("queue", name),
         Destination::Exchange(name) => ("exchange", name),

@@ -1,9 +1,9 @@
 //! Topic permissions of users: which routing keys they may use with topic exchanges.
 
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::permissions::check_ends;
-use crate::{Shared, change, check_name, exchange_name, listing, put_status};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::permissions::check_vhost_and_user_exist;
+use crate::{NodeState, check_name, exchange_name, listing, propose_change, put_status};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -13,7 +13,7 @@ use warren_model::command::TopicPermission;
 use warren_node::Node;
 use warren_routing::Pattern;
 
-pub(crate) fn described(permission: &TopicPermission) -> Value {
+pub(crate) fn topic_permission_json(permission: &TopicPermission) -> Value {
     let TopicPermission {
         user,
         vhost,
@@ -25,21 +25,25 @@ pub(crate) fn described(permission: &TopicPermission) -> Value {
 }
 
 /// The topic permission that a body describes.
-pub(crate) fn read(user: String, vhost: String, body: &Body) -> Result<TopicPermission, Error> {
-    let exchange = exchange_name(body.text("exchange")?);
+pub(crate) fn parse_topic_permission(
+    user: String,
+    vhost: String,
+    body: &JsonBody,
+) -> Result<TopicPermission, Error> {
+    let exchange = exchange_name(body.required_str("exchange")?);
     check_name("name of the exchange", exchange)?;
     Ok(TopicPermission {
         user,
         vhost,
         exchange: exchange.to_owned(),
-        write: pattern(body, "write")?,
-        read: pattern(body, "read")?,
+        write: required_pattern(body, "write")?,
+        read: required_pattern(body, "read")?,
     })
 }
 
 /// A regular expression once `{username}` and `{vhost}` stand for names. An empty one matches nothing but the empty key.
-fn pattern(body: &Body, key: &str) -> Result<String, Error> {
-    let text = body.text(key)?;
+fn required_pattern(body: &JsonBody, key: &str) -> Result<String, Error> {
+    let text = body.required_str(key)?;
     let expanded = text.replace("{username}", "u").replace("{vhost}", "v");
     match Pattern::new(&expanded) {
         Ok(_) => Ok(text.to_owned()),
@@ -49,62 +53,62 @@ fn pattern(body: &Body, key: &str) -> Result<String, Error> {
     }
 }
 
-fn listed(
+fn list_topic_permissions(
     node: &Node,
-    parameters: &Parameters,
+    parameters: &QueryParams,
     vhost: Option<&str>,
     user: Option<&str>,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(node, parameters, |table| {
-        check_ends(table, vhost, user)?;
-        let chosen = table.topic_permissions().filter(|permission| {
+    listing::list_from_table(node, parameters, |table| {
+        check_vhost_and_user_exist(table, vhost, user)?;
+        let matching = table.topic_permissions().filter(|permission| {
             vhost.is_none_or(|vhost| permission.vhost == vhost)
                 && user.is_none_or(|user| permission.user == user)
         });
-        Ok(chosen.map(described).collect())
+        Ok(matching.map(topic_permission_json).collect())
     })
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
-    parameters: Parameters,
+    State(node): NodeState,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listed(&node, &parameters, None, None)
+    list_topic_permissions(&node, &parameters, None, None)
 }
 
-pub(crate) async fn of_user(
-    State(node): Shared,
-    Names(user): Names<String>,
-    parameters: Parameters,
+pub(crate) async fn list_by_user(
+    State(node): NodeState,
+    PathParams(user): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listed(&node, &parameters, None, Some(&user))
+    list_topic_permissions(&node, &parameters, None, Some(&user))
 }
 
-pub(crate) async fn of_vhost(
-    State(node): Shared,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+pub(crate) async fn list_by_vhost(
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listed(&node, &parameters, Some(&vhost), None)
+    list_topic_permissions(&node, &parameters, Some(&vhost), None)
 }
 
 /// Those of a user in a virtual host, of all exchanges.
 pub(crate) async fn get(
-    State(node): Shared,
-    Names((vhost, user)): Names<(String, String)>,
-    parameters: Parameters,
+    State(node): NodeState,
+    PathParams((vhost, user)): PathParams<(String, String)>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listed(&node, &parameters, Some(&vhost), Some(&user))
+    list_topic_permissions(&node, &parameters, Some(&vhost), Some(&user))
 }
 
 /// Sets what a user may do with one exchange, which the body names.
 pub(crate) async fn put(
-    State(node): Shared,
-    Names((vhost, user)): Names<(String, String)>,
-    body: Body,
+    State(node): NodeState,
+    PathParams((vhost, user)): PathParams<(String, String)>,
+    body: JsonBody,
 ) -> Result<StatusCode, Error> {
-    let permission = read(user, vhost, &body)?;
-    let known = {
+    let permission = parse_topic_permission(user, vhost, &body)?;
+    let existed = {
         let TopicPermission {
             user,
             vhost,
@@ -112,20 +116,20 @@ pub(crate) async fn put(
             ..
         } = &permission;
         let table = node.metadata().table().read();
-        check_ends(&table, Some(vhost), Some(user))?;
+        check_vhost_and_user_exist(&table, Some(vhost), Some(user))?;
         table.topic_permission(user, vhost, exchange).is_some()
     };
-    change(&node, Command::SetTopicPermission(permission)).await?;
-    Ok(put_status(known))
+    propose_change(&node, Command::SetTopicPermission(permission)).await?;
+    Ok(put_status(existed))
 }
 
 /// Takes those of a user in a virtual host away: of all exchanges, or of the one that the parameter `exchange` names.
 pub(crate) async fn delete(
-    State(node): Shared,
-    Names((vhost, user)): Names<(String, String)>,
-    parameters: Parameters,
+    State(node): NodeState,
+    PathParams((vhost, user)): PathParams<(String, String)>,
+    parameters: QueryParams,
 ) -> Result<StatusCode, Error> {
-    check_ends(&node.metadata().table().read(), Some(&vhost), Some(&user))?;
+    check_vhost_and_user_exist(&node.metadata().table().read(), Some(&vhost), Some(&user))?;
     let exchange = parameters
         .get("exchange")
         .map(|e| exchange_name(e).to_owned());
@@ -134,19 +138,19 @@ pub(crate) async fn delete(
         vhost,
         exchange,
     };
-    change(&node, clear).await?;
+    propose_change(&node, clear).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Takes those of a user in a virtual host away that are about one exchange.
 pub(crate) async fn delete_one(
-    State(node): Shared,
-    Names((vhost, user, exchange)): Names<(String, String, String)>,
+    State(node): NodeState,
+    PathParams((vhost, user, exchange)): PathParams<(String, String, String)>,
 ) -> Result<StatusCode, Error> {
     let exchange = exchange_name(&exchange).to_owned();
     {
         let table = node.metadata().table().read();
-        check_ends(&table, Some(&vhost), Some(&user))?;
+        check_vhost_and_user_exist(&table, Some(&vhost), Some(&user))?;
         if table.topic_permission(&user, &vhost, &exchange).is_none() {
             return Err(Error::not_found(format!(
                 "user '{user}' has no topic permission for exchange '{exchange}' in vhost '{vhost}'"
@@ -158,6 +162,6 @@ pub(crate) async fn delete_one(
         vhost,
         exchange: Some(exchange),
     };
-    change(&node, clear).await?;
+    propose_change(&node, clear).await?;
     Ok(StatusCode::NO_CONTENT)
 }

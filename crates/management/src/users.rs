@@ -3,8 +3,8 @@
 use crate::access::Access;
 use crate::administrators::{self, is_administrator};
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::{Shared, change, check_name, limits, listing, permissions, put_status};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::{NodeState, check_name, limits, listing, permissions, propose_change, put_status};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -25,7 +25,7 @@ const SALT_BYTES: usize = 4;
 /// The tag of users that are changed by imports of definitions alone.
 const PROTECTED: &str = "protected";
 
-pub(crate) fn described(table: &Table, user: &User) -> Value {
+pub(crate) fn user_json(table: &Table, user: &User) -> Value {
     let encoded = || STANDARD.encode(&user.password_hash);
     let (hashing, hash) = match user.hashing {
         PasswordHashing::SaltedSha256 => (SHA256, encoded()),
@@ -36,7 +36,7 @@ pub(crate) fn described(table: &Table, user: &User) -> Value {
             String::from_utf8_lossy(&user.password_hash).into_owned(),
         ),
     };
-    json!({"name": user.name, "password_hash": hash, "hashing_algorithm": hashing, "tags": user.tags, "limits": limits::of_user(table, &user.name)})
+    json!({"name": user.name, "password_hash": hash, "hashing_algorithm": hashing, "tags": user.tags, "limits": limits::user_limits_json(table, &user.name)})
 }
 
 fn no_user(name: &str) -> Error {
@@ -64,22 +64,22 @@ pub(crate) async fn whoami(Extension(access): Extension<Access>) -> Json<Value> 
 }
 
 pub(crate) async fn list(
-    State(node): Shared,
-    parameters: Parameters,
+    State(node): NodeState,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(&node, &parameters, |table| {
-        Ok(table.users().map(|user| described(table, user)).collect())
+    listing::list_from_table(&node, &parameters, |table| {
+        Ok(table.users().map(|user| user_json(table, user)).collect())
     })
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Names(name): Names<String>,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
     let table = node.metadata().table().read();
     table
         .user(&name)
-        .map(|user| Json(described(&table, user)))
+        .map(|user| Json(user_json(&table, user)))
         .ok_or_else(|| no_user(&name))
 }
 
@@ -87,43 +87,43 @@ pub(crate) async fn get(
 /// its hash it cannot log in with one, whether it could before or not, as in RabbitMQ: that is how
 /// tools lock a user out.
 pub(crate) async fn put(
-    State(node): Shared,
-    Names(name): Names<String>,
-    parameters: Parameters,
-    body: Body,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+    parameters: QueryParams,
+    body: JsonBody,
 ) -> Result<StatusCode, Error> {
     check_name("name of the user", &name)?;
-    let known = {
+    let existed = {
         let table = node.metadata().table().read();
         check_unprotected(&table, &name)?;
         table.user(&name).is_some()
     };
-    let limits = limits::read_user(&name, body.0.get("limits").unwrap_or(&Value::Null))?;
-    let permissions = permissions::given_with_user(&node, &name, &body)?;
-    let (mut user, password) = read(&node, name, &body)?;
+    let limits = limits::parse_user_limits(&name, body.0.get("limits").unwrap_or(&Value::Null))?;
+    let permissions = permissions::parse_user_permissions(&node, &name, &body)?;
+    let (mut user, password) = parse_user(&node, name, &body)?;
     if let Some(password) = password {
         node.access().set_password(&mut user, &password).await;
     }
     let after = [(user.name.as_str(), is_administrator(&user))];
-    administrators::check(&node, &parameters, after)?;
-    change(&node, Command::PutUser(user)).await?;
+    administrators::check_administrator_remains(&node, &parameters, after)?;
+    propose_change(&node, Command::PutUser(user)).await?;
     let permissions = permissions.into_iter().map(Command::SetPermission);
-    for more in limits.into_iter().chain(permissions) {
-        change(&node, more).await?;
+    for command in limits.into_iter().chain(permissions) {
+        propose_change(&node, command).await?;
     }
-    Ok(put_status(known))
+    Ok(put_status(existed))
 }
 
 /// The user that a body describes, and the password that it is to be given with [`Node::set_password`], if the body has one.
-pub(crate) fn read(
+pub(crate) fn parse_user(
     node: &Arc<Node>,
     name: String,
-    body: &Body,
+    body: &JsonBody,
 ) -> Result<(User, Option<String>), Error> {
-    let tags = tags(body)?;
+    let tags = parse_tags(body)?;
     match (
-        body.optional_text("password")?,
-        body.optional_text("password_hash")?,
+        body.optional_str("password")?,
+        body.optional_str("password_hash")?,
     ) {
         (Some(_), Some(_)) => Err(Error::bad_request(
             "give password or password_hash, not both",
@@ -133,8 +133,8 @@ pub(crate) fn read(
             Some(password.to_owned()),
         )),
         (None, Some(hash)) => {
-            let algorithm = body.optional_text("hashing_algorithm")?;
-            let (hashing, password_hash) = hashed(hash, algorithm)?;
+            let algorithm = body.optional_str("hashing_algorithm")?;
+            let (hashing, password_hash) = parse_password_hash(hash, algorithm)?;
             let user = User {
                 name,
                 password_hash,
@@ -148,38 +148,38 @@ pub(crate) fn read(
 }
 
 pub(crate) async fn delete(
-    State(node): Shared,
-    Names(name): Names<String>,
-    parameters: Parameters,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<StatusCode, Error> {
     {
         let table = node.metadata().table().read();
         table.user(&name).ok_or_else(|| no_user(&name))?;
         check_unprotected(&table, &name)?;
     }
-    administrators::check(&node, &parameters, [(name.as_str(), false)])?;
-    change(&node, Command::DeleteUser { name }).await?;
+    administrators::check_administrator_remains(&node, &parameters, [(name.as_str(), false)])?;
+    propose_change(&node, Command::DeleteUser { name }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Users who may do nothing in any virtual host.
 pub(crate) async fn without_permissions(
-    State(node): Shared,
-    parameters: Parameters,
+    State(node): NodeState,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::of_table(&node, &parameters, |table| {
+    listing::list_from_table(&node, &parameters, |table| {
         let with: BTreeSet<&str> = table.permissions().map(|p| p.user.as_str()).collect();
         let without = table.users().filter(|u| !with.contains(u.name.as_str()));
-        Ok(without.map(|user| described(table, user)).collect())
+        Ok(without.map(|user| user_json(table, user)).collect())
     })
 }
 
 /// Deletes the users that the body names, as far as they are there and not protected, as in
 /// RabbitMQ.
-pub(crate) async fn delete_all(
-    State(node): Shared,
-    parameters: Parameters,
-    body: Body,
+pub(crate) async fn bulk_delete(
+    State(node): NodeState,
+    parameters: QueryParams,
+    body: JsonBody,
 ) -> Result<StatusCode, Error> {
     let bad = || Error::bad_request("users must be a list of names");
     let names = body.0.get("users").ok_or_else(bad)?;
@@ -187,21 +187,25 @@ pub(crate) async fn delete_all(
     let names: Vec<&str> = names
         .map(|name| name.as_str().ok_or_else(bad))
         .collect::<Result<_, _>>()?;
-    let meant: Vec<&str> = {
+    let deletable: Vec<&str> = {
         let table = node.metadata().table().read();
-        let is_meant = |name: &&str| table.user(name).is_some() && !is_protected(&table, name);
-        names.into_iter().filter(is_meant).collect()
+        let is_deletable = |name: &&str| table.user(name).is_some() && !is_protected(&table, name);
+        names.into_iter().filter(is_deletable).collect()
     };
-    administrators::check(&node, &parameters, meant.iter().map(|name| (*name, false)))?;
-    for name in meant {
+    administrators::check_administrator_remains(
+        &node,
+        &parameters,
+        deletable.iter().map(|name| (*name, false)),
+    )?;
+    for name in deletable {
         let name = name.to_owned();
-        change(&node, Command::DeleteUser { name }).await?;
+        propose_change(&node, Command::DeleteUser { name }).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Tags as a list or in one text, divided by commas.
-pub(crate) fn tags(body: &Body) -> Result<Vec<String>, Error> {
+pub(crate) fn parse_tags(body: &JsonBody) -> Result<Vec<String>, Error> {
     let bad = |other: &Value| Error::bad_request(format!("tags must be strings, not {other}"));
     let texts: Vec<&str> = match body.0.get("tags") {
         None | Some(Value::Null) => return Err(Error::bad_request("key_missing: tags")),
@@ -222,16 +226,19 @@ pub(crate) fn tags(body: &Body) -> Result<Vec<String>, Error> {
 
 /// A hash and how it was made: RabbitMQ's in base64, Argon2id's as it is. A hash that begins like
 /// Argon2id's needs no name of its algorithm.
-fn hashed(hash: &str, algorithm: Option<&str>) -> Result<(PasswordHashing, Vec<u8>), Error> {
+fn parse_password_hash(
+    hash: &str,
+    algorithm: Option<&str>,
+) -> Result<(PasswordHashing, Vec<u8>), Error> {
     match algorithm {
-        Some(SHA512) => Ok((PasswordHashing::SaltedSha512, password_hash(hash, 64)?)),
+        Some(SHA512) => Ok((PasswordHashing::SaltedSha512, decode_salted_hash(hash, 64)?)),
         Some(ARGON2ID) if hash.is_empty() => Ok((PasswordHashing::Argon2id, Vec::new())),
         None | Some(ARGON2ID) if algorithm.is_some() || hash.starts_with("$argon2") => {
             check_argon2id(hash)
                 .map_err(|why| Error::bad_request(format!("password_hash: {why}")))?;
             Ok((PasswordHashing::Argon2id, hash.as_bytes().to_vec()))
         }
-        None | Some(SHA256) => Ok((PasswordHashing::SaltedSha256, password_hash(hash, 32)?)),
+        None | Some(SHA256) => Ok((PasswordHashing::SaltedSha256, decode_salted_hash(hash, 32)?)),
         Some(other) => Err(Error::bad_request(format!(
             "hashing_algorithm {other} is not known; use {ARGON2ID}, {SHA256} or {SHA512}"
         ))),
@@ -239,7 +246,7 @@ fn hashed(hash: &str, algorithm: Option<&str>) -> Result<(PasswordHashing, Vec<u
 }
 
 /// A salted hash; empty for a user who cannot log in with a password.
-fn password_hash(encoded: &str, length: usize) -> Result<Vec<u8>, Error> {
+fn decode_salted_hash(encoded: &str, length: usize) -> Result<Vec<u8>, Error> {
     let hash = STANDARD
         .decode(encoded)
         .map_err(|error| Error::bad_request(format!("password_hash is not base64: {error}")))?;
@@ -257,8 +264,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_come_as_list_or_text() {
-        let read = |value: Value| tags(&Body(value.as_object().unwrap().clone()));
+    fn tags_parse_from_list_or_string() {
+        let read = |value: Value| parse_tags(&JsonBody(value.as_object().unwrap().clone()));
         assert_eq!(
             read(json!({"tags": "administrator, x,"})).unwrap(),
             ["administrator", "x"]
@@ -271,26 +278,34 @@ mod tests {
     }
 
     #[test]
-    fn hashes_have_their_length() {
-        let of = |bytes: usize, length| password_hash(&STANDARD.encode(vec![7; bytes]), length);
-        assert_eq!(of(36, 32).unwrap().len(), 36);
-        assert!(of(0, 32).unwrap().is_empty());
-        assert!(of(36, 64).is_err() && of(35, 32).is_err() && password_hash("*", 32).is_err());
-        assert!(hashed("", Some("rabbit_password_hashing_md5")).is_err());
+    fn salted_hash_length_is_validated() {
+        let decode =
+            |bytes: usize, length| decode_salted_hash(&STANDARD.encode(vec![7; bytes]), length);
+        assert_eq!(decode(36, 32).unwrap().len(), 36);
+        assert!(decode(0, 32).unwrap().is_empty());
+        assert!(
+            decode(36, 64).is_err()
+                && decode(35, 32).is_err()
+                && decode_salted_hash("*", 32).is_err()
+        );
+        assert!(parse_password_hash("", Some("rabbit_password_hashing_md5")).is_err());
     }
 
     #[test]
-    fn argon2id_is_known_by_its_beginning_and_checked() {
+    fn argon2id_hash_is_detected_by_prefix_and_validated() {
         let hash =
             "$argon2id$v=19$m=256,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4";
         let expected = (PasswordHashing::Argon2id, hash.as_bytes().to_vec());
         for algorithm in [None, Some(ARGON2ID)] {
-            assert_eq!(hashed(hash, algorithm).unwrap(), expected);
+            assert_eq!(parse_password_hash(hash, algorithm).unwrap(), expected);
         }
         let none = (PasswordHashing::Argon2id, Vec::new());
-        assert_eq!(hashed("", Some(ARGON2ID)).unwrap(), none);
-        assert!(hashed(hash, Some(SHA256)).is_err());
-        let dear = hash.replace("m=256", "m=9999999");
-        assert!(hashed(&dear, None).is_err() && hashed("x", Some(ARGON2ID)).is_err());
+        assert_eq!(parse_password_hash("", Some(ARGON2ID)).unwrap(), none);
+        assert!(parse_password_hash(hash, Some(SHA256)).is_err());
+        let too_expensive = hash.replace("m=256", "m=9999999");
+        assert!(
+            parse_password_hash(&too_expensive, None).is_err()
+                && parse_password_hash("x", Some(ARGON2ID)).is_err()
+        );
     }
 }

@@ -1,42 +1,42 @@
 //! The limits of a node's memory and disk alarms, changed while it runs.
 
-use crate::access::who;
+use crate::access::current_actor;
 use crate::error::Error;
-use crate::extract::{Body, Names};
-use crate::nodes::{id_of, silent};
-use crate::{PEERS_DEADLINE, Shared};
+use crate::extract::{JsonBody, PathParams};
+use crate::nodes::{find_node_id, unresponsive_node_error};
+use crate::{NodeState, PEER_TIMEOUT};
 use axum::extract::State;
 use axum::http::StatusCode;
-use warren_node::{Amount, NewWatermarks};
+use warren_node::{WatermarkAmount, WatermarkUpdate};
 
 pub(crate) async fn set(
-    State(node): Shared,
-    Names(name): Names<String>,
-    body: Body,
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+    body: JsonBody,
 ) -> Result<StatusCode, Error> {
-    let new = read(body).ok_or_else(|| {
+    let new = parse_watermarks(body).ok_or_else(|| {
         Error::bad_request(
             "give memory, disk_free or both, each as {\"bytes\": N} or {\"of_memory\": X}; \
              none is negative, and memory's of_memory is 1 at most",
         )
     })?;
-    let id = id_of(&node, &name)?;
+    let id = find_node_id(&node, &name)?;
     if !node
         .alarms()
-        .set_watermarks(&who(), (id, &name), new, PEERS_DEADLINE)
+        .set_watermarks(&current_actor(), (id, &name), new, PEER_TIMEOUT)
         .await
     {
-        return Err(silent(&name));
+        return Err(unresponsive_node_error(&name));
     }
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn read(body: Body) -> Option<NewWatermarks> {
-    let new: NewWatermarks = serde_json::from_value(body.0.into()).ok()?;
-    let fits = |amount, most| match amount {
-        Some(Amount::OfMemory(times)) => (0.0..=most).contains(&times),
-        Some(Amount::Bytes(_)) | None => true,
+fn parse_watermarks(body: JsonBody) -> Option<WatermarkUpdate> {
+    let new: WatermarkUpdate = serde_json::from_value(body.0.into()).ok()?;
+    let is_valid = |amount, max_factor| match amount {
+        Some(WatermarkAmount::OfMemory(factor)) => (0.0..=max_factor).contains(&factor),
+        Some(WatermarkAmount::Bytes(_)) | None => true,
     };
     new.memory.or(new.disk_free)?;
-    (fits(new.memory, 1.0) && fits(new.disk_free, f64::MAX)).then_some(new)
+    (is_valid(new.memory, 1.0) && is_valid(new.disk_free, f64::MAX)).then_some(new)
 }

@@ -15,7 +15,7 @@ pub const IMPORTED_QUEUES_MAX: usize = 50_000;
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub enum Command {
     /// First command of a cluster: its identity and its fixed number of shards. A second one is refused.
-    FoundCluster {
+    BootstrapCluster {
         /// Identity of the cluster, drawn by its founder.
         cluster: u128,
         /// Number of shards, at least 1; never changes.
@@ -394,15 +394,15 @@ pub struct DeclareQueue {
     pub arguments: Vec<u8>,
     /// The session that declares.
     pub session: SessionId,
-    /// Where its contents are to live, chosen by the proposing node. A place on a node incarnation that is not up is refused as [`crate::Outcome::Retry`].
-    pub place: Place,
+    /// Where its contents are to live, chosen by the proposing node. A place on a node incarnation that is not up is refused as [`crate::CommandOutcome::Retry`].
+    pub location: QueueLocation,
 }
 
 /// Where a queue's contents live.
 #[derive(
     Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug,
 )]
-pub enum Place {
+pub enum QueueLocation {
     /// With the owner of a shard, whoever that is at the time.
     Shard(ShardId),
     /// In the memory of one incarnation of one node; gone with it.

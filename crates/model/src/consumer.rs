@@ -1,6 +1,6 @@
 //! The messages between a session and a queue's owner about a consumer.
 
-use crate::command::Place;
+use crate::command::QueueLocation;
 use crate::ids::{QueueId, SessionId};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ pub struct QueueRef {
     /// This life of the queue.
     pub id: QueueId,
     /// Where its contents live.
-    pub place: Place,
+    pub location: QueueLocation,
 }
 
 /// How a consumer is to be served.
@@ -36,12 +36,12 @@ pub struct Subscription {
     /// At most so many unacknowledged messages; 0: no limit. Not applied without acknowledgement.
     pub prefetch: u32,
     /// Each delivery needs leave: the channel has a limit shared by its consumers.
-    pub by_leave: bool,
+    pub needs_permits: bool,
 }
 
 /// A consumer's arguments. They are no part of [`Subscription`], whose form is older than level 3.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Terms {
+pub struct ConsumerOptions {
     /// Consumers of a higher priority are served first.
     pub priority: i32,
     /// How long it may hold a message, in place of what its queue allows.
@@ -56,9 +56,9 @@ pub enum Settlement {
     /// Done with: they are gone.
     Accept,
     /// Gone as well, since its client does not acknowledge: nobody has accepted it.
-    Taken,
+    AutoAck,
     /// The same, of a get that is answered when it is known to be gone: it must not wait.
-    Got,
+    AutoAckGet,
     /// Not wanted: gone (dead-lettered where the queue says so).
     Discard,
     /// Back to their places, marked as redelivered.

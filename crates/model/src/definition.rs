@@ -97,7 +97,7 @@ impl TryFrom<Command> for Definition {
                 value,
             },
             Command::SetUserLimit { user, limit, value } => Self::UserLimit { user, limit, value },
-            Command::FoundCluster { .. }
+            Command::BootstrapCluster { .. }
             | Command::NodeUp(_)
             | Command::NodeDown { .. }
             | Command::NodeForgotten { .. }

@@ -5,7 +5,7 @@
 //! lowest first. Further bytes are a later level's. Only of a record from before level 4 does a
 //! queue read the properties.
 
-use crate::message::{FLAGS_AT, Message, extend_head, extension};
+use crate::message::{FLAGS_AT, Message, extension, insert_extension};
 use warren_protocol::{Properties, Table, Value, priority_and_expiration};
 
 /// The header that delays a publish to an exchange of the type `x-delayed-message`.
@@ -15,13 +15,13 @@ pub const DELIVERY_DELAY: &str = "x-delivery-delay";
 
 /// Flags of a record. Releases before level 3 pass over them, and never set one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Flags(u8);
+pub struct RecordFlags(u8);
 
-impl Flags {
+impl RecordFlags {
     /// The broker wrote the header `x-death`. One that a client sent means nothing.
     pub const DEAD_LETTER: Self = Self(1 << 1);
     /// The header `BCC` is kept for dead-lettering, and no consumer may see it.
-    pub const BLIND_COPIES: Self = Self(1 << 2);
+    pub const HAS_BCC: Self = Self(1 << 2);
     /// The header [`EXCHANGE_DELAY`] counts.
     pub const EXCHANGE_DELAY: Self = Self(1 << 3);
     /// The header [`DELIVERY_DELAY`] counts.
@@ -51,8 +51,8 @@ impl Flags {
 
     /// These flags, but for those.
     #[must_use]
-    pub fn without(self, those: Self) -> Self {
-        Self(self.0 & !those.0)
+    pub fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
     }
 
     /// The header that delays the message, if one does.
@@ -67,12 +67,12 @@ impl Flags {
 
     /// The flags of a publish with these headers. `delaying`: its way leads through an exchange of
     /// the type `x-delayed-message`.
-    pub fn of_publish(headers: Table<'_>, delaying: bool) -> Self {
+    pub fn for_publish(headers: Table<'_>, delaying: bool) -> Self {
         let flag = |(name, value): (warren_protocol::ShortStr<'_>, Value<'_>)| {
             let delays =
                 |header: &str| name.as_bytes() == header.as_bytes() && delay_ms(&value) > 0;
             if name.as_bytes() == b"BCC" {
-                Self::BLIND_COPIES
+                Self::HAS_BCC
             } else if delays(DELIVERY_DELAY) {
                 Self::DELIVERY_DELAY
             } else if delaying && delays(EXCHANGE_DELAY) {
@@ -85,7 +85,7 @@ impl Flags {
     }
 }
 
-impl std::ops::BitOr for Flags {
+impl std::ops::BitOr for RecordFlags {
     type Output = Self;
 
     fn bitor(self, other: Self) -> Self {
@@ -95,11 +95,11 @@ impl std::ops::BitOr for Flags {
 
 /// The fields of a record that a queue reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Head {
+pub struct RecordMetadata {
     /// Bytes of the body.
     pub body_bytes: u32,
     /// The record's flags.
-    pub flags: Flags,
+    pub flags: RecordFlags,
     /// The property `priority`.
     pub priority: Option<u8>,
     /// The property `expiration`.
@@ -108,7 +108,7 @@ pub struct Head {
     pub delay_ms: u64,
 }
 
-impl Head {
+impl RecordMetadata {
     /// Reads a record. One that is malformed has nothing special: its consumer's session reports
     /// it.
     // A head that is returned through memory is written by fields and read whole, which stalls.
@@ -117,22 +117,22 @@ impl Head {
         let Ok(message) = Message::read(record, 0) else {
             return Self::default();
         };
-        let flags = Flags::of(record);
-        let head = match extension(record) {
-            [_, which, fields @ ..] => Self::of_fields(*which, fields),
-            _ => Self::of_properties(message.properties, flags),
+        let flags = RecordFlags::of(record);
+        let metadata = match extension(record) {
+            [_, present, fields @ ..] => Self::from_extension(*present, fields),
+            _ => Self::from_properties(message.properties, flags),
         };
         Self {
             body_bytes: message.body.len() as u32,
             flags,
-            ..head
+            ..metadata
         }
     }
 
     #[inline(always)]
-    fn of_fields(which: u8, mut fields: &[u8]) -> Self {
+    fn from_extension(present: u8, mut fields: &[u8]) -> Self {
         let mut field =
-            |bit: u8, len: usize| (which >> bit & 1 == 1).then(|| fields.split_off(..len))?;
+            |bit: u8, len: usize| (present >> bit & 1 == 1).then(|| fields.split_off(..len))?;
         let time = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
         Self {
             priority: field(0, 1).map(|bytes| bytes[0]),
@@ -144,7 +144,7 @@ impl Head {
 
     /// The priority and times of a message with these properties and flags.
     #[inline(always)]
-    pub fn of_properties(properties: &[u8], flags: Flags) -> Self {
+    pub fn from_properties(properties: &[u8], flags: RecordFlags) -> Self {
         let (priority, expiration) = priority_and_expiration(properties);
         let delay = |header| Self::delay_in(properties, header);
         Self {
@@ -163,7 +163,7 @@ impl Head {
 
     /// Whether there is anything for a long head to say.
     #[inline]
-    pub fn is_long(&self) -> bool {
+    pub fn needs_extension(&self) -> bool {
         self.priority.is_some() || self.ttl_ms.is_some() || self.delay_ms > 0
     }
 
@@ -184,13 +184,13 @@ impl Head {
             }
         }
         bytes[0] = end as u8 - 1;
-        extend_head(block, start, &bytes[..end]);
+        insert_extension(block, start, &bytes[..end]);
     }
 }
 
 /// The delay that a header's value asks for: an integer, a float or a number as text.
 pub fn delay_ms(value: &Value<'_>) -> u64 {
-    let asked = if let Value::LongStr(text) = value {
+    let requested = if let Value::LongStr(text) = value {
         number(text).map(i128::from)
     } else if let Value::F64(float) = value {
         Some(*float as i128)
@@ -199,7 +199,7 @@ pub fn delay_ms(value: &Value<'_>) -> u64 {
     } else {
         value.as_integer()
     };
-    asked.map_or(0, |ms| ms.clamp(0, i128::from(i64::MAX)) as u64)
+    requested.map_or(0, |ms| ms.clamp(0, i128::from(i64::MAX)) as u64)
 }
 
 fn number(text: &[u8]) -> Option<i64> {
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_head_is_read_instead_of_the_properties_and_changes_no_message() {
+    fn header_extension_overrides_properties_and_preserves_message() {
         let message = Message {
             exchange: b"x",
             routing_key: b"k",
@@ -219,26 +219,29 @@ mod tests {
             body: b"body",
             persistent: false,
         };
-        for which in 1..8 {
-            let head = Head {
+        for present in 1..8 {
+            let metadata = RecordMetadata {
                 body_bytes: 4,
-                flags: Flags::default(),
-                priority: (which & 1 > 0).then_some(0),
-                ttl_ms: (which & 2 > 0).then_some(1 << 40),
-                delay_ms: which & 4,
+                flags: RecordFlags::default(),
+                priority: (present & 1 > 0).then_some(0),
+                ttl_ms: (present & 2 > 0).then_some(1 << 40),
+                delay_ms: present & 4,
             };
             let mut block = vec![9];
             message.append(&mut block);
-            head.write(&mut block, 1);
-            head.write(&mut block, 1);
+            metadata.write(&mut block, 1);
+            metadata.write(&mut block, 1);
             let record = &block[1..];
             assert_eq!(
-                (Head::of(record), Message::read(record, 0)),
-                (head, Ok(message))
+                (RecordMetadata::of(record), Message::read(record, 0)),
+                (metadata, Ok(message))
             );
             assert_eq!(record.len(), message.record_len() + extension(record).len());
             for end in 0..record.len() {
-                assert_eq!(Head::of(&record[..end]), Head::default());
+                assert_eq!(
+                    RecordMetadata::of(&record[..end]),
+                    RecordMetadata::default()
+                );
                 assert!(extension(&record[..end]).len() <= end);
             }
         }

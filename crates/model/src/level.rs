@@ -27,54 +27,54 @@ use crate::{QueueId, SessionId};
 
 /// A level.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Level(pub u8);
+pub struct FeatureLevel(pub u8);
 
-impl Level {
+impl FeatureLevel {
     /// The level that every release knows.
-    pub const FIRST: Level = Level(1);
+    pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// The newest that this release knows.
-    pub const NEWEST: Level = Level(6);
+    pub const NEWEST: FeatureLevel = FeatureLevel(6);
     /// From here on [`Command::Import`] may be proposed.
-    pub const IMPORTS: Level = Level(2);
+    pub const IMPORTS: FeatureLevel = FeatureLevel(2);
     /// From here on a node asks before it comes up.
-    pub const CONTINUITY: Level = Level(2);
+    pub const CONTINUITY: FeatureLevel = FeatureLevel(2);
     /// From here on nodes send each other direct replies.
-    pub const DIRECT_REPLIES: Level = Level(3);
+    pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// From here on [`Command::Barrier`] may be proposed.
-    pub const BARRIERS: Level = Level(4);
+    pub const BARRIERS: FeatureLevel = FeatureLevel(4);
     /// From here on nodes answer inquiries for the page's history and the lag of replicas.
-    pub const HISTORY: Level = Level(3);
+    pub const HISTORY: FeatureLevel = FeatureLevel(3);
     /// From here on a node knows what the edition of a node's data is.
-    pub const EDITIONS: Level = Level(3);
-    /// From here on queues obey their [`crate::Rules`], and shards' entries carry times and marks.
-    pub const QUEUE_RULES: Level = Level(3);
+    pub const DATA_GENERATIONS: FeatureLevel = FeatureLevel(3);
+    /// From here on queues obey their [`crate::QueueSettings`], and shards' entries carry times and marks.
+    pub const QUEUE_SETTINGS: FeatureLevel = FeatureLevel(3);
     /// From here on the patterns of policies may look around.
-    pub const LOOKING_AROUND: Level = Level(3);
+    pub const PATTERN_LOOKAROUND: FeatureLevel = FeatureLevel(3);
     /// From here on a policy passes over queues whose type lacks one of its keys.
-    pub const KEYS_BY_TYPE: Level = Level(3);
+    pub const KEYS_BY_TYPE: FeatureLevel = FeatureLevel(3);
     /// From here on calls between lanes say the level that they are written for.
-    pub const VERSIONED_CALLS: Level = Level(4);
+    pub const VERSIONED_CALLS: FeatureLevel = FeatureLevel(4);
     /// From here on a record has its priority and times in its head.
-    pub const LONG_HEADS: Level = Level(4);
+    pub const HEADER_EXTENSIONS: FeatureLevel = FeatureLevel(4);
     /// From here on shards' entries say why messages left or came back.
-    pub const CAUSES: Level = Level(4);
+    pub const CAUSES: FeatureLevel = FeatureLevel(4);
     /// From here on a new leader is told how long queues were unused and messages held.
-    pub const AGES: Level = Level(4);
+    pub const AGES: FeatureLevel = FeatureLevel(4);
     /// From here on the patterns of policies are read as PCRE reads them.
-    pub const PCRE_PATTERNS: Level = Level(4);
+    pub const PCRE_PATTERNS: FeatureLevel = FeatureLevel(4);
     /// From here on a queue's index stores its marks by pages.
-    pub const PAGED_MARKS: Level = Level(5);
+    pub const PAGED_DELIVERY_STATES: FeatureLevel = FeatureLevel(5);
     /// From here on a node says how far it has come in each group, when it is asked.
-    pub const REACHES: Level = Level(6);
+    pub const RAFT_POSITIONS: FeatureLevel = FeatureLevel(6);
 }
 
-impl Default for Level {
+impl Default for FeatureLevel {
     fn default() -> Self {
         Self::FIRST
     }
 }
 
-impl std::fmt::Display for Level {
+impl std::fmt::Display for FeatureLevel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.fmt(f)
     }
@@ -83,9 +83,9 @@ impl std::fmt::Display for Level {
 impl Command {
     /// The least level at which all nodes can read it.
     #[must_use]
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> FeatureLevel {
         match self {
-            Command::FoundCluster { .. }
+            Command::BootstrapCluster { .. }
             | Command::NodeUp(_)
             | Command::NodeDown { .. }
             | Command::NodeForgotten { .. }
@@ -115,18 +115,18 @@ impl Command {
             | Command::PutParameter { .. }
             | Command::DeleteParameter(_)
             | Command::SetVhostLimit { .. }
-            | Command::SetUserLimit { .. } => Level::FIRST,
-            Command::Import { .. } => Level::IMPORTS,
-            Command::RaiseLevel { .. } => Level(2),
-            Command::Barrier => Level::BARRIERS,
+            | Command::SetUserLimit { .. } => FeatureLevel::FIRST,
+            Command::Import { .. } => FeatureLevel::IMPORTS,
+            Command::RaiseLevel { .. } => FeatureLevel(2),
+            Command::Barrier => FeatureLevel::BARRIERS,
         }
     }
 
     /// [`Command::Barrier`] in the form that a cluster of this level reads. Before it was a command
     /// of its own, it was the deletion of a queue that cannot be there.
     #[must_use]
-    pub fn barrier_at(level: Level, vhost: &str, session: SessionId) -> Self {
-        if level >= Level::BARRIERS {
+    pub fn barrier_at(level: FeatureLevel, vhost: &str, session: SessionId) -> Self {
+        if level >= FeatureLevel::BARRIERS {
             return Self::Barrier;
         }
         Self::DeleteQueue {

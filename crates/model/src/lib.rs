@@ -1,7 +1,7 @@
 //! Names, ids, commands and records that the state machines and the wire share; no behaviour beyond encoding.
 //!
 //! Flow: a session turns a client's request into a [`Command`]; the metadata group orders commands; every node applies them to its
-//! routing table and gets the same [`Outcome`]. Published messages travel as [`message`] records in batches, unchanged from the
+//! routing table and gets the same [`CommandOutcome`]. Published messages travel as [`message`] records in batches, unchanged from the
 //! session that decoded them to the queue that keeps them and the session that delivers them.
 //! Invariant: nothing here reads a clock, draws randomness or iterates a randomly ordered map.
 
@@ -21,9 +21,9 @@ pub mod planted;
 pub mod rules;
 
 pub use command::Command;
-pub use consumer::{ConsumerId, Credit, QueueRef, Settlement, Subscription, Terms};
+pub use consumer::{ConsumerId, ConsumerOptions, Credit, QueueRef, Settlement, Subscription};
 pub use definition::Definition;
 pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
-pub use level::Level;
-pub use outcome::{Outcome, Refusal};
-pub use rules::Rules;
+pub use level::FeatureLevel;
+pub use outcome::{CommandOutcome, Refusal};
+pub use rules::QueueSettings;

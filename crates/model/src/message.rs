@@ -10,10 +10,10 @@
 /// Bytes of a record before its variable part.
 pub const RECORD_HEADER: usize = 12;
 const VERSION_AT: usize = 11;
-const SHORT_HEAD: u8 = 1;
+const VERSION_BASIC: u8 = 1;
 /// From level 4 on.
-const LONG_HEAD: u8 = 2;
-/// Where its flags stand; all but the next one are [`crate::head::Flags`].
+const VERSION_EXTENDED: u8 = 2;
+/// Where its flags stand; all but the next one are [`crate::head::RecordFlags`].
 pub(crate) const FLAGS_AT: usize = 10;
 /// Flag: delivery mode 2.
 const PERSISTENT: u8 = 1;
@@ -36,7 +36,7 @@ pub struct Message<'a> {
 /// A record that is not one: cut short, or of a version this build does not know.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("malformed message record at offset {offset}")]
-pub struct BadRecord {
+pub struct MalformedRecord {
     /// Where in its block the record should start.
     pub offset: u32,
 }
@@ -69,15 +69,15 @@ impl<'a> Message<'a> {
 
     /// The record at `offset` of `block`.
     #[inline]
-    pub fn read(block: &'a [u8], offset: u32) -> Result<Self, BadRecord> {
-        let bad = BadRecord { offset };
+    pub fn read(block: &'a [u8], offset: u32) -> Result<Self, MalformedRecord> {
+        let bad = MalformedRecord { offset };
         let record = block.get(offset as usize..).ok_or(bad)?;
         let (head, rest) = record.split_first_chunk::<RECORD_HEADER>().ok_or(bad)?;
         let body_len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
         let properties_len = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
         let rest = match (head[VERSION_AT], rest) {
-            (SHORT_HEAD, _) => rest,
-            (LONG_HEAD, [len, rest @ ..]) => rest.get(usize::from(*len)..).ok_or(bad)?,
+            (VERSION_BASIC, _) => rest,
+            (VERSION_EXTENDED, [len, rest @ ..]) => rest.get(usize::from(*len)..).ok_or(bad)?,
             _ => return Err(bad),
         };
         let (exchange, rest) = rest.split_at_checked(usize::from(head[8])).ok_or(bad)?;
@@ -106,7 +106,7 @@ pub fn preload<'a>(records: impl Iterator<Item = (&'a [u8], u32)>) {
 #[inline]
 pub fn extension(record: &[u8]) -> &[u8] {
     match record.get(VERSION_AT..) {
-        Some([LONG_HEAD, len, ..]) => record[RECORD_HEADER..]
+        Some([VERSION_EXTENDED, len, ..]) => record[RECORD_HEADER..]
             .get(..=usize::from(*len))
             .unwrap_or_default(),
         _ => &[],
@@ -114,9 +114,9 @@ pub fn extension(record: &[u8]) -> &[u8] {
 }
 
 /// Gives the record at `start`, the last of its block, a long head unless it has one.
-pub(crate) fn extend_head(block: &mut Vec<u8>, start: usize, extension: &[u8]) {
-    if let Some(version @ &mut SHORT_HEAD) = block.get_mut(start + VERSION_AT) {
-        *version = LONG_HEAD;
+pub(crate) fn insert_extension(block: &mut Vec<u8>, start: usize, extension: &[u8]) {
+    if let Some(version @ &mut VERSION_BASIC) = block.get_mut(start + VERSION_AT) {
+        *version = VERSION_EXTENDED;
         let at = start + RECORD_HEADER;
         block.splice(at..at, extension.iter().copied());
     }
@@ -139,7 +139,7 @@ pub fn append_head(
     head[8] = exchange.len() as u8;
     head[9] = routing_key.len() as u8;
     head[FLAGS_AT] = if persistent { PERSISTENT } else { 0 };
-    head[VERSION_AT] = SHORT_HEAD;
+    head[VERSION_AT] = VERSION_BASIC;
     out.extend_from_slice(&head);
     out.extend_from_slice(exchange);
     out.extend_from_slice(routing_key);
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_reads_back_and_every_cut_is_refused() {
+    fn record_round_trips_and_truncation_is_rejected() {
         let m = Message {
             exchange: b"x",
             routing_key: b"a.b",
@@ -166,7 +166,7 @@ mod tests {
         for end in 0..block.len() {
             assert_eq!(
                 Message::read(&block[..end], 2),
-                Err(BadRecord { offset: 2 }),
+                Err(MalformedRecord { offset: 2 }),
                 "cut at {end}"
             );
         }

@@ -1,12 +1,12 @@
 //! Outcomes: what applying a command answers. Computed in `apply`, so every node agrees on it.
 
-use crate::command::Place;
+use crate::command::QueueLocation;
 use crate::ids::QueueId;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The answer to one command.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// Done, or nothing to do.
     Done,
     /// The queue as it now is.
@@ -14,7 +14,7 @@ pub enum Outcome {
         /// Its id.
         id: QueueId,
         /// Where its contents live.
-        place: Place,
+        location: QueueLocation,
         /// It did not exist before.
         created: bool,
     },
@@ -48,7 +48,7 @@ impl Refusal {
     }
 
     /// 404 for a request whose queue was deleted before its owner could answer.
-    pub fn deleted_meanwhile() -> Self {
+    pub fn queue_deleted() -> Self {
         Self::not_found("the queue was deleted meanwhile")
     }
 

@@ -93,20 +93,23 @@ bugs! {
 }
 
 #[cfg(feature = "planted-bugs")]
-static PLANTED: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(u8::MAX);
+static ENABLED_MUTANT: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(u8::MAX);
 
 /// Plants a bug by its name. None if there is none of that name.
 #[cfg(feature = "planted-bugs")]
 pub fn plant(name: &str) -> Option<Bug> {
-    let bug = Bug::ALL.iter().copied().find(|bug| bug.name() == name)?;
-    PLANTED.store(bug as u8, std::sync::atomic::Ordering::Relaxed);
-    Some(bug)
+    let mutant = Bug::ALL
+        .iter()
+        .copied()
+        .find(|mutant| mutant.name() == name)?;
+    ENABLED_MUTANT.store(mutant as u8, std::sync::atomic::Ordering::Relaxed);
+    Some(mutant)
 }
 
 /// Whether this bug is planted.
 #[cfg(feature = "planted-bugs")]
-pub fn is(bug: Bug) -> bool {
-    PLANTED.load(std::sync::atomic::Ordering::Relaxed) == bug as u8
+pub fn is(mutant: Bug) -> bool {
+    ENABLED_MUTANT.load(std::sync::atomic::Ordering::Relaxed) == mutant as u8
 }
 
 /// No bug is.

@@ -5,7 +5,7 @@
 
 /// How a queue treats its messages and consumers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Rules {
+pub struct QueueSettings {
     /// A quorum queue shows delivery counts in headers, and always has priorities.
     pub quorum: bool,
     /// How long a message may wait.
@@ -25,13 +25,13 @@ pub struct Rules {
     /// The same in body bytes.
     pub memory_bytes_max: Option<u64>,
     /// Where messages go that die.
-    pub dead_letters: Option<DeadLetters>,
+    pub dead_letters: Option<DeadLetterTarget>,
     /// The highest priority of a classic queue that has priorities.
     pub priority_max: Option<u8>,
     /// Failed deliveries that a message survives.
     pub delivery_limit: Option<u32>,
     /// The pause before a message that was given back is ready again.
-    pub retry: Option<Retry>,
+    pub retry: Option<DelayedRetry>,
     /// How long a consumer may hold a message.
     pub consumer_timeout_ms: Option<u64>,
     /// How long the messages of a consumer wait whose node is out of reach.
@@ -54,18 +54,18 @@ pub enum Overflow {
 
 /// Where a queue's dead letters go.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct DeadLetters {
+pub struct DeadLetterTarget {
     /// The exchange; empty for the default exchange.
     pub exchange: Vec<u8>,
     /// The routing key, in place of the message's own.
     pub routing_key: Option<Vec<u8>>,
     /// The strategy, if one is named. Without one, dead letters arrive at least once.
-    pub strategy: Option<Strategy>,
+    pub strategy: Option<DeadLetterStrategy>,
 }
 
 /// The treatment of dead letters that their targets do not take.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Strategy {
+pub enum DeadLetterStrategy {
     /// They are dropped.
     AtMostOnce,
     /// They wait, and count for the length of a queue that rejects publishes.
@@ -74,7 +74,7 @@ pub enum Strategy {
 
 /// Delayed retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Retry {
+pub struct DelayedRetry {
     /// A message pauses after a delivery that failed.
     pub after_failure: bool,
     /// A message pauses after it was given back in any other way.
@@ -88,14 +88,14 @@ pub struct Retry {
 }
 
 /// The priority in a quorum queue of a message that has none.
-const QUORUM_PRIORITY: u8 = 4;
+const QUORUM_DEFAULT_PRIORITY: u8 = 4;
 const QUORUM_PRIORITY_MAX: u8 = 31;
 
-impl Rules {
+impl QueueSettings {
     /// Whether a message may stay in memory that arrives behind so many ready ones.
     #[inline]
     #[must_use]
-    pub fn has_memory_behind(&self, length: u64, bytes: u64) -> bool {
+    pub fn fits_in_memory(&self, length: u64, bytes: u64) -> bool {
         self.memory_length_max.is_none_or(|max| length < max)
             && self.memory_bytes_max.is_none_or(|max| bytes < max)
     }
@@ -107,7 +107,7 @@ impl Rules {
     pub fn priority(&self, property: Option<u8>) -> i16 {
         match (self.quorum, self.priority_max) {
             (true, _) => property.map_or(0, |own| {
-                i16::from(own.min(QUORUM_PRIORITY_MAX)) - i16::from(QUORUM_PRIORITY)
+                i16::from(own.min(QUORUM_PRIORITY_MAX)) - i16::from(QUORUM_DEFAULT_PRIORITY)
             }),
             (false, Some(max)) => property.unwrap_or(0).min(max).into(),
             (false, None) => 0,
@@ -116,7 +116,7 @@ impl Rules {
 
     /// Whether so many ready messages of so many body bytes are too much.
     #[inline]
-    pub fn is_exceeded(&self, length: u64, bytes: u64) -> bool {
+    pub fn exceeds_limits(&self, length: u64, bytes: u64) -> bool {
         self.length_max.is_some_and(|max| length > max)
             || self.bytes_max.is_some_and(|max| bytes > max)
     }
@@ -129,22 +129,22 @@ impl Rules {
     }
 
     /// The dead-letter strategy, if one is named.
-    pub fn strategy(&self) -> Option<Strategy> {
+    pub fn strategy(&self) -> Option<DeadLetterStrategy> {
         self.dead_letters.as_ref()?.strategy
     }
 }
 
-impl Retry {
+impl DelayedRetry {
     /// The pause of a message that has come back `returns` times, `failures` of them as failed.
-    pub fn pause_ms(&self, failures: u32, returns: u32) -> u64 {
-        let pause = match self.multiplier_thousandths {
+    pub fn delay_ms(&self, failures: u32, returns: u32) -> u64 {
+        let delay = match self.multiplier_thousandths {
             None => self.min_ms.saturating_mul(u64::from(failures.max(1))),
             Some(thousandths) => {
-                let pauses = if self.after_return { returns } else { failures };
-                let steps = i32::try_from(pauses.saturating_sub(1)).unwrap_or(i32::MAX);
+                let attempts = if self.after_return { returns } else { failures };
+                let steps = i32::try_from(attempts.saturating_sub(1)).unwrap_or(i32::MAX);
                 (self.min_ms as f64 * (f64::from(thousandths) / 1000.0).powi(steps)).round() as u64
             }
         };
-        pause.min(self.max_ms)
+        delay.min(self.max_ms)
     }
 }

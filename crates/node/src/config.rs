@@ -1,10 +1,10 @@
 //! A node's configuration.
 
-use crate::sessions::alarms::FreeDisk;
+use crate::sessions::alarms::FreeDiskProbe;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
-use warren_model::Level;
+use warren_model::FeatureLevel;
 use warren_model::command::PasswordHashing;
 use warren_session::Limits;
 use warren_transport::{PeerAddress, Tls};
@@ -27,24 +27,24 @@ pub struct Config {
     /// Listeners beside those two, to show to people: protocol (`amqp/ssl`, `https`) and `host:port`.
     pub listeners: Vec<(String, String)>,
     /// The files that the process reads and writes, to show to people.
-    pub files: Files,
+    pub files: ProcessFiles,
     /// The nodes that the cluster is founded with, this one among them.
     pub peers: Vec<PeerAddress>,
     /// This node has belonged to a cluster and lost its data: it joins one again, under a new identity, and founds none.
     pub rejoins: bool,
     /// Its data may be a copy of an earlier moment: it takes part only once all other nodes have
     /// said how far they have come.
-    pub may_be_copy: bool,
+    pub may_be_restored: bool,
     /// Shards of a cluster that this node founds.
     pub shards: u16,
     /// The newest level that this node knows: [`Level::NEWEST`], unless it plays an older release in a simulation.
-    pub knows: Level,
+    pub max_feature_level: FeatureLevel,
     /// Certificates for the links between nodes.
     pub tls: Tls,
     /// Where randomness comes from; `None`: the system. Given in simulation.
     pub seed: Option<u64>,
     /// Free space where the data lies; `None`: never low.
-    pub free_disk: Option<FreeDisk>,
+    pub free_disk: Option<FreeDiskProbe>,
     /// The settings that bound clients.
     pub settings: Settings,
     /// A user that the founder makes, with all permissions in vhost `/`: name and password.
@@ -54,7 +54,7 @@ pub struct Config {
 /// Files of a node's process, by their whole paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Files {
+pub struct ProcessFiles {
     /// The folder of its data, if that lies in one.
     pub data_dir: Option<String>,
     /// The configuration files that it has read.
@@ -82,14 +82,14 @@ pub struct Settings {
     pub password_hashing: PasswordHashing,
     /// How many wrong logins a minute, from one address or as one user, are answered at once; later
     /// ones are answered late. 0: any number.
-    pub login_failures_a_minute: u32,
+    pub login_failures_per_minute: u32,
     /// A user who publishes to an exchange needs write permission on each queue that a message goes
     /// to as well: queues without are left out.
     pub queue_write_checks: bool,
     /// Queues that `/metrics/per-object` may show; 0: it shows none.
     pub metrics_objects_max: usize,
     /// How much of the shards' logs is kept.
-    pub logs: ShardLogs,
+    pub logs: ShardLogLimits,
     /// Milliseconds since the Unix epoch, by which messages expire: the system's, or a
     /// simulation's.
     pub wall_clock_ms: fn() -> u64,
@@ -103,26 +103,26 @@ fn system_clock_ms() -> u64 {
 /// How much of a shard's log is kept. The usual sizes suit disks; a simulation takes smaller ones, so that checkpoints, purges and transfers of whole states
 /// happen within its short time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ShardLogs {
+pub struct ShardLogLimits {
     /// Bytes of entries between checkpoints: what a restart has to apply again.
     pub checkpoint_bytes: u64,
     /// Bytes of entries that a shard's log may have before old messages move to the store.
     pub log_bytes_max: u64,
 }
 
-impl ShardLogs {
+impl ShardLogLimits {
     /// The sizes that suit a disk of so many bytes: the logs of all shards take a third of it at
     /// most, and no more than is usual.
-    pub fn of_disk(bytes: u64, shards: u16) -> Self {
-        let (usual, share) = (Self::default(), bytes / u64::from(shards.max(1)));
+    pub fn for_disk(bytes: u64, shards: u16) -> Self {
+        let (defaults, share) = (Self::default(), bytes / u64::from(shards.max(1)));
         Self {
-            checkpoint_bytes: usual.checkpoint_bytes.min(share / 8),
-            log_bytes_max: usual.log_bytes_max.min(share / 5),
+            checkpoint_bytes: defaults.checkpoint_bytes.min(share / 8),
+            log_bytes_max: defaults.log_bytes_max.min(share / 5),
         }
     }
 }
 
-impl Default for ShardLogs {
+impl Default for ShardLogLimits {
     fn default() -> Self {
         Self {
             checkpoint_bytes: 16 << 20,
@@ -141,10 +141,10 @@ impl Default for Settings {
             disk_free_limit_bytes: 50_000_000,
             loopback_users: vec!["guest".into()],
             password_hashing: PasswordHashing::SaltedSha256,
-            login_failures_a_minute: 0,
+            login_failures_per_minute: 0,
             queue_write_checks: false,
             metrics_objects_max: 0,
-            logs: ShardLogs::default(),
+            logs: ShardLogLimits::default(),
             wall_clock_ms: system_clock_ms,
         }
     }
@@ -155,10 +155,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_fit_the_disk() {
-        assert_eq!(ShardLogs::of_disk(4 << 30, 12), ShardLogs::default());
+    fn shard_logs_use_at_most_a_third_of_disk() {
+        assert_eq!(
+            ShardLogLimits::for_disk(4 << 30, 12),
+            ShardLogLimits::default()
+        );
         for (bytes, shards) in [(320 << 20, 12), (1 << 30, 12), (4 << 30, 64), (1 << 20, 0)] {
-            let logs = ShardLogs::of_disk(bytes, shards);
+            let logs = ShardLogLimits::for_disk(bytes, shards);
             let all = (logs.checkpoint_bytes + logs.log_bytes_max) * u64::from(shards);
             assert!(all <= bytes / 3, "{bytes} {shards}: {logs:?}");
         }

@@ -18,24 +18,24 @@ mod wiring;
 
 use first_start::random_bytes;
 pub(crate) use first_start::store_incarnation;
-pub(crate) use proposing::COMMAND_DEADLINE;
+pub(crate) use proposing::COMMAND_TIMEOUT;
 
 use crate::access::AccessState;
 use crate::config::{Config, Settings};
-use crate::lanes::LaneMessage;
+use crate::lanes::WorkerMessage;
 use crate::node::counters::Counters;
-use crate::node::directory::endings::Endings;
-use crate::node::directory::leaders::{KnownLeader, Leaders, Reattaching};
-use crate::node::directory::owners::CurrentOwners;
+use crate::node::directory::endings::IncarnationTracker;
+use crate::node::directory::leaders::{AnnouncedLeader, ReattachGuard, ShardLeaders};
+use crate::node::directory::owners::AssignmentCache;
 use crate::operators::history::History;
 use crate::sessions::alarms::AlarmState;
 use crate::sessions::alarms::watermarks::Watermarks;
-use crate::sessions::connection::Inbox;
-use crate::sessions::registry::{Certificate, Origin, Registry};
+use crate::sessions::connection::InboxMessage;
+use crate::sessions::registry::{Certificate, ConnectionOrigin, Registry};
 use crate::sessions::replies::Recipients;
-use crate::shards::desk::Desk;
-use crate::shards::older_data::Remedy;
-use crate::{AccessControl, Alarms, Operators, Placement};
+use crate::shards::desk::PlacerInbox;
+use crate::shards::older_data::RecoveryAction;
+use crate::{AccessControl, Admin, Alarms, PlacementView};
 use base64::Engine;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -51,7 +51,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use warren_consensus::{Metadata, OpenError, Shards};
 use warren_model::{Incarnation, NodeId, SessionId, ShardId};
-use warren_session::Identity;
+use warren_session::ServerIdentity;
 use warren_storage::{Storage, StorageError, StorageStats};
 use warren_transport::{StartError, Transport};
 
@@ -60,8 +60,8 @@ const COMPATIBLE_VERSION: &str = "4.3.0";
 /// The global parameter that names the cluster.
 pub const CLUSTER_NAME: &str = "cluster_name";
 /// Why connections of an incarnation that is over are closed.
-const CUT_OFF: &str = "the node was cut off from the cluster; reconnect";
-const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
+const CUT_OFF_REASON: &str = "the node was cut off from the cluster; reconnect";
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a node cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -94,13 +94,13 @@ pub struct Node {
     metadata: OnceLock<Metadata>,
     transport: OnceLock<Transport>,
     shards: Shards,
-    leaders: Leaders,
+    leaders: ShardLeaders,
     /// Nodes that are linked now.
-    linked: RwLock<BTreeSet<NodeId>>,
-    pub(crate) placer: Desk,
-    owners: OnceLock<CurrentOwners>,
-    lanes: Vec<mpsc::UnboundedSender<LaneMessage>>,
-    sessions: RwLock<BTreeMap<u64, mpsc::UnboundedSender<Inbox>>>,
+    linked_peers: RwLock<BTreeSet<NodeId>>,
+    pub(crate) placer_inbox: PlacerInbox,
+    assignment: OnceLock<AssignmentCache>,
+    workers: Vec<mpsc::UnboundedSender<WorkerMessage>>,
+    sessions: RwLock<BTreeMap<u64, mpsc::UnboundedSender<InboxMessage>>>,
     last_session: AtomicU64,
     random: Mutex<StdRng>,
     pub(crate) watermarks: Watermarks,
@@ -115,10 +115,10 @@ pub struct Node {
     started: Instant,
     /// A reset after having been counted out is under way.
     resetting: AtomicBool,
-    endings: Mutex<Endings>,
+    incarnations: Mutex<IncarnationTracker>,
     stopping: AtomicBool,
     /// Where lanes and sessions run.
-    work: Handle,
+    runtime: Handle,
 }
 
 impl Node {
@@ -128,7 +128,7 @@ impl Node {
         stream: S,
         peer: std::net::SocketAddr,
     ) {
-        let origin = Origin {
+        let origin = ConnectionOrigin {
             peer,
             local: None,
             tls: None,
@@ -140,7 +140,7 @@ impl Node {
     pub async fn serve_from<S: AsyncRead + AsyncWrite + Unpin>(
         self: Arc<Self>,
         stream: S,
-        origin: Origin,
+        origin: ConnectionOrigin,
     ) {
         crate::sessions::connection::serve(self, stream, origin).await;
     }
@@ -152,13 +152,13 @@ impl Node {
 
     async fn unboxed_shutdown(self: &Arc<Self>) {
         self.stopping.store(true, Ordering::Release);
-        self.placer.wake();
-        self.access.in_use.kick();
-        crate::shards::hand_over::all(self).await;
-        self.broadcast(|| {
-            Inbox::Close("broker forced connection closure with reason 'shutdown'".into())
+        self.placer_inbox.wake();
+        self.access.usage.notify_changed();
+        crate::shards::hand_over::transfer_all_shards(self).await;
+        self.broadcast_to_sessions(|| {
+            InboxMessage::Close("broker forced connection closure with reason 'shutdown'".into())
         });
-        let until = tokio::time::Instant::now() + SHUTDOWN_DEADLINE;
+        let until = tokio::time::Instant::now() + SHUTDOWN_TIMEOUT;
         while !self.sessions.read().is_empty() && tokio::time::Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -180,13 +180,13 @@ impl Node {
     }
 
     /// Its answers to operators.
-    pub fn operators(self: &Arc<Self>) -> Operators<'_> {
-        Operators { node: self }
+    pub fn admin(self: &Arc<Self>) -> Admin<'_> {
+        Admin { node: self }
     }
 
     /// Its view of where replicas are.
-    pub fn placement(self: &Arc<Self>) -> Placement<'_> {
-        Placement { node: self }
+    pub fn placement(self: &Arc<Self>) -> PlacementView<'_> {
+        PlacementView { node: self }
     }
 
     /// Its alarms.
@@ -289,12 +289,12 @@ impl Node {
 
     /// The cluster's name: the global parameter `cluster_name`, as in RabbitMQ, and what this node's configuration calls it where there is no such text.
     pub fn cluster_name(&self) -> String {
-        let given = {
+        let parameter = {
             let table = self.metadata().table().read();
             let json = table.global_parameter(CLUSTER_NAME);
             json.and_then(|json| serde_json::from_str(json).ok())
         };
-        given.unwrap_or_else(|| self.config.cluster_name.clone())
+        parameter.unwrap_or_else(|| self.config.cluster_name.clone())
     }
 
     /// The version of RabbitMQ whose behaviour clients may count on.
@@ -302,8 +302,8 @@ impl Node {
         self.identity().compatible_version
     }
 
-    pub(crate) fn identity(&self) -> Identity {
-        Identity {
+    pub(crate) fn identity(&self) -> ServerIdentity {
+        ServerIdentity {
             compatible_version: COMPATIBLE_VERSION.into(),
             version: env!("CARGO_PKG_VERSION").into(),
             cluster_name: self.cluster_name(),
@@ -315,7 +315,7 @@ impl Node {
         &self.shards
     }
 
-    pub(crate) fn leaders(&self) -> &Leaders {
+    pub(crate) fn leaders(&self) -> &ShardLeaders {
         &self.leaders
     }
 
@@ -325,14 +325,14 @@ impl Node {
     }
 
     /// The first damage that a read of the storage has found, if there was some. It was not served.
-    pub fn storage_damage(&self) -> Option<StorageError> {
-        self.storage.damage()
+    pub fn storage_corruption(&self) -> Option<StorageError> {
+        self.storage.corruption()
     }
 
     /// If this node's data is older than it was, since a copy of it was put back: what is to be
     /// done about it, once that is known. It takes part in nothing until then.
-    pub fn remedy(&self) -> Option<Remedy> {
-        self.placer.remedy.get().copied()
+    pub fn recovery_action(&self) -> Option<RecoveryAction> {
+        self.placer_inbox.recovery_action.get().copied()
     }
 
     /// The storage's counters since it was opened.
@@ -345,56 +345,56 @@ impl Node {
     }
 
     /// Runs something that blocks on the disk where it holds up nobody.
-    pub(crate) fn in_background(&self, work: impl FnOnce() + Send + 'static) {
+    pub(crate) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
         if self.config.seed.is_some() {
             // A simulation has one thread. Other things happen meanwhile all the same.
-            drop(self.work.spawn(async {
+            drop(self.runtime.spawn(async {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 work();
             }));
         } else {
-            drop(self.work.spawn_blocking(work));
+            drop(self.runtime.spawn_blocking(work));
         }
     }
 
     /// Nodes that are linked now.
-    pub(crate) fn linked(&self) -> Vec<NodeId> {
-        self.linked.read().iter().copied().collect()
+    pub(crate) fn linked_peers(&self) -> Vec<NodeId> {
+        self.linked_peers.read().iter().copied().collect()
     }
 
     /// This node has begun to lead a shard.
-    pub(crate) fn elected(&self, shard: ShardId) {
-        self.placer.forget_wants(shard);
+    pub(crate) fn on_elected(&self, shard: ShardId) {
+        self.placer_inbox.clear_leadership_request(shard);
     }
 
     /// This node no longer leads a shard.
-    pub(crate) fn resigned(&self, shard: ShardId, term: u64) {
+    pub(crate) fn on_resigned(&self, shard: ShardId, term: u64) {
         let node = self.id;
-        self.leaders.resigned(shard, KnownLeader { term, node });
-        self.placer.wake();
+        self.leaders.clear(shard, AnnouncedLeader { term, node });
+        self.placer_inbox.wake();
     }
 
     /// A shard's replica cannot go on: it takes part no more while this process runs. Its
     /// acknowledgements and votes stay, since the others count on them.
     pub(crate) fn stop_shard(self: Arc<Self>, shard: ShardId) {
         let node = self.clone();
-        self.work
+        self.runtime
             .spawn(async move { node.shards.halt(shard).await });
     }
 
-    pub(crate) fn tell_sessions_of_leader(&self, token: &Arc<Reattaching>) {
-        self.broadcast(|| Inbox::Leader(token.clone()));
+    pub(crate) fn notify_sessions_of_leader(&self, guard: &Arc<ReattachGuard>) {
+        self.broadcast_to_sessions(|| InboxMessage::LeaderAnnounced(guard.clone()));
     }
 
-    pub(crate) fn register_session(&self, inbox: mpsc::UnboundedSender<Inbox>) -> SessionId {
+    pub(crate) fn register_session(&self, inbox: mpsc::UnboundedSender<InboxMessage>) -> SessionId {
         let number = self.last_session.fetch_add(1, Ordering::Relaxed) + 1;
         self.sessions.write().insert(number, inbox.clone());
         if self.stopping.load(Ordering::Acquire) {
             // It has just been opened: its task will find this first.
-            let _ = inbox.send(Inbox::Close("the node is shutting down".into()));
+            let _ = inbox.send(InboxMessage::Close("the node is shutting down".into()));
         } else if self.resetting.load(Ordering::Acquire) {
             // It belongs to the incarnation that is over: nothing would ever be answered to it.
-            let _ = inbox.send(Inbox::Close(CUT_OFF.into()));
+            let _ = inbox.send(InboxMessage::Close(CUT_OFF_REASON.into()));
         }
         SessionId {
             node: self.id,
@@ -403,57 +403,57 @@ impl Node {
         }
     }
 
-    pub(crate) fn forget_session(&self, session: SessionId) {
+    pub(crate) fn unregister_session(&self, session: SessionId) {
         self.sessions.write().remove(&session.number);
     }
 
     /// Tasks that wait for a thread where lanes and sessions run.
-    pub(crate) fn waiting_tasks(&self) -> usize {
-        self.work.metrics().global_queue_depth()
+    pub(crate) fn run_queue_depth(&self) -> usize {
+        self.runtime.metrics().global_queue_depth()
     }
 
     pub(crate) fn transport(&self) -> Option<&Transport> {
         self.transport.get()
     }
 
-    fn members_changed(self: &Arc<Self>) {
+    fn on_members_changed(self: &Arc<Self>) {
         if let Some(roster) = self.access.roster.get() {
-            self.access().note_members(roster);
+            self.access().audit_membership(roster);
         }
         let table = self.metadata().table().read();
-        let endings = self.endings.lock().look(table.nodes());
+        let endings = self.incarnations.lock().update(table.nodes());
         drop(table);
         for (node, ended) in endings {
             if node != self.id {
-                self.to_all_lanes(|| LaneMessage::PeerGone(node, Some(ended)));
+                self.broadcast_to_workers(|| WorkerMessage::PeerGone(node, Some(ended)));
             }
         }
-        self.placer.wake();
-        self.broadcast(|| Inbox::MembersChanged);
+        self.placer_inbox.wake();
+        self.broadcast_to_sessions(|| InboxMessage::MembersChanged);
         if self.metadata().is_marked_down()
             && !self.stopping.load(Ordering::Acquire)
             && !self.resetting.swap(true, Ordering::AcqRel)
         {
-            self.work.clone().spawn(self.clone().reset());
+            self.runtime.clone().spawn(self.clone().reset());
         }
     }
 
     /// The cluster has counted this node out while it could not be reached: all that belonged to its incarnation is gone. Starts another.
     async fn reset(self: Arc<Self>) {
         tracing::warn!(node = %self.id, "this node was cut off and has been marked down: its connections are closed, and it comes back as a new incarnation");
-        self.broadcast(|| Inbox::Close(CUT_OFF.into()));
-        let until = tokio::time::Instant::now() + SHUTDOWN_DEADLINE;
+        self.broadcast_to_sessions(|| InboxMessage::Close(CUT_OFF_REASON.into()));
+        let until = tokio::time::Instant::now() + SHUTDOWN_TIMEOUT;
         while !self.sessions.read().is_empty() && tokio::time::Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        self.to_all_lanes(|| LaneMessage::Reset(self.incarnation()));
+        self.broadcast_to_workers(|| WorkerMessage::Reset(self.incarnation()));
         // The table may know a later one, if this node's data is older than it was and nobody was
         // there who would have said so.
-        let known = {
+        let recorded = {
             let table = self.metadata().table().read();
-            table.node(self.id).map(|known| known.incarnation)
+            table.node(self.id).map(|record| record.incarnation)
         };
-        let next = Incarnation(self.incarnation().max(known.unwrap_or(Incarnation(0))).0 + 1);
+        let next = Incarnation(self.incarnation().max(recorded.unwrap_or(Incarnation(0))).0 + 1);
         match store_incarnation(&*self.storage, next) {
             Ok(()) => {
                 self.incarnation.store(next.0, Ordering::Release);
@@ -469,17 +469,17 @@ impl Node {
 
 /// Counts what is under way.
 #[derive(Debug, Default)]
-pub(crate) struct UnderWay(AtomicU64);
+pub(crate) struct InFlightCounter(AtomicU64);
 
 /// One of what is under way, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct OneUnderWay(Arc<UnderWay>);
+pub(crate) struct InFlightGuard(Arc<InFlightCounter>);
 
-impl UnderWay {
+impl InFlightCounter {
     /// Counts one more.
-    pub(crate) fn one(all: &Arc<Self>) -> OneUnderWay {
-        all.0.fetch_add(1, Ordering::AcqRel);
-        OneUnderWay(all.clone())
+    pub(crate) fn enter(counter: &Arc<Self>) -> InFlightGuard {
+        counter.0.fetch_add(1, Ordering::AcqRel);
+        InFlightGuard(counter.clone())
     }
 
     /// Whether anything is under way.
@@ -488,7 +488,7 @@ impl UnderWay {
     }
 }
 
-impl Drop for OneUnderWay {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Ordering::AcqRel);
     }

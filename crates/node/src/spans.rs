@@ -10,7 +10,7 @@ use tracing::field::Empty;
 pub const TARGET: &str = "warren_span";
 
 /// Whether anybody listens.
-pub fn are_on() -> bool {
+pub fn is_enabled() -> bool {
     tracing::span_enabled!(target: TARGET, tracing::Level::INFO)
 }
 

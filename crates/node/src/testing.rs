@@ -1,6 +1,6 @@
 //! A node in this process and a client of it, for tests.
 
-use crate::config::{Config, Files, Settings};
+use crate::config::{Config, ProcessFiles, Settings};
 use crate::node::Node;
 use bytes::{Buf, BytesMut};
 use rcgen::{
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout};
-use warren_model::Level;
+use warren_model::FeatureLevel;
 use warren_protocol::{
     BasicConsume, BasicGet, BasicPublish, CLASS_BASIC, ConnectionOpen, ConnectionStartOk,
     ConnectionTuneOk, FrameKind, Method, PROTOCOL_HEADER, QueueDeclare, RawFrame, ShortStr, Table,
@@ -20,7 +20,7 @@ use warren_protocol::{
 use warren_storage::memory::Disk;
 use warren_transport::{PeerAddress, SERVER_NAME, Tls, TokioNetwork};
 
-pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn tls() -> Tls {
     let key = || KeyPair::generate_for(&PKCS_ED25519).unwrap();
@@ -46,11 +46,11 @@ fn tls() -> Tls {
 
 /// A node that is alone in its cluster, leads its shard and knows guest.
 pub(crate) async fn start() -> Arc<Node> {
-    start_knowing(Level::NEWEST).await
+    start_at_level(FeatureLevel::NEWEST).await
 }
 
 /// The same, of a release that knows this level.
-pub(crate) async fn start_knowing(knows: Level) -> Arc<Node> {
+pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
     let address = "127.0.0.1:1".to_owned();
     let config = Config {
         name: "n".into(),
@@ -60,19 +60,19 @@ pub(crate) async fn start_knowing(knows: Level) -> Arc<Node> {
         amqp: String::new(),
         http: String::new(),
         listeners: Vec::new(),
-        files: Files::default(),
+        files: ProcessFiles::default(),
         peers: vec![PeerAddress {
             name: "n".into(),
             address,
         }],
         rejoins: false,
-        may_be_copy: false,
+        may_be_restored: false,
         shards: 1,
         tls: tls(),
         seed: None,
         settings: Settings::default(),
         free_disk: None,
-        knows,
+        max_feature_level: max_level,
         first_user: Some(("guest".into(), "guest".into())),
     };
     let node = Node::start(
@@ -85,11 +85,11 @@ pub(crate) async fn start_knowing(knows: Level) -> Arc<Node> {
     .unwrap();
     let is_ready = || {
         let table = node.metadata().table().read();
-        !node.leaders().of(node.id()).is_empty()
+        !node.leaders().led_by(node.id()).is_empty()
             && table.permission("guest", "/").is_some()
-            && table.level() == knows
+            && table.level() == max_level
     };
-    let until = Instant::now() + DEADLINE;
+    let until = Instant::now() + TEST_TIMEOUT;
     while !is_ready() {
         assert!(Instant::now() < until, "the node is ready");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -98,15 +98,18 @@ pub(crate) async fn start_knowing(knows: Level) -> Arc<Node> {
 }
 
 /// A client on channel 1.
-pub(crate) struct Amqp {
+pub(crate) struct TestClient {
     stream: DuplexStream,
     incoming: BytesMut,
 }
 
-impl Amqp {
+impl TestClient {
     pub(crate) async fn open(node: &Arc<Node>) -> Self {
-        let (stream, far) = tokio::io::duplex(1 << 16);
-        tokio::spawn(node.clone().serve(far, "127.0.0.1:5".parse().unwrap()));
+        let (stream, server_side) = tokio::io::duplex(1 << 16);
+        tokio::spawn(
+            node.clone()
+                .serve(server_side, "127.0.0.1:5".parse().unwrap()),
+        );
         let mut amqp = Self {
             stream,
             incoming: BytesMut::new(),
@@ -138,7 +141,7 @@ impl Amqp {
     }
 
     pub(crate) async fn write(&mut self, bytes: &[u8]) {
-        let written = timeout(DEADLINE, self.stream.write_all(bytes)).await;
+        let written = timeout(TEST_TIMEOUT, self.stream.write_all(bytes)).await;
         written.expect("the node reads").unwrap();
     }
 
@@ -217,7 +220,7 @@ impl Amqp {
                 self.incoming.advance(length);
                 return Some(found);
             }
-            let more = timeout(DEADLINE, self.stream.read_buf(&mut self.incoming)).await;
+            let more = timeout(TEST_TIMEOUT, self.stream.read_buf(&mut self.incoming)).await;
             if more.expect("the node writes").unwrap() == 0 {
                 return None;
             }

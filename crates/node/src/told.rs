@@ -7,24 +7,24 @@ use parking_lot::Mutex;
 
 /// What was told last. A peer that has heard nothing assumes the default.
 #[derive(Debug, Default)]
-pub(crate) struct Told<T>(Mutex<T>);
+pub(crate) struct StateBroadcaster<T>(Mutex<T>);
 
-impl<T: Default + PartialEq> Told<T> {
+impl<T: Default + PartialEq> StateBroadcaster<T> {
     /// Tells all what is so `now`, if that is news. `to_all` must look up the links itself.
-    pub(crate) fn update(&self, now: impl FnOnce() -> T, to_all: impl FnOnce(&T)) {
-        let mut told = self.0.lock();
-        let now = now();
-        if now != *told {
-            to_all(&now);
-            *told = now;
+    pub(crate) fn update(&self, current: impl FnOnce() -> T, to_all: impl FnOnce(&T)) {
+        let mut last_sent = self.0.lock();
+        let state = current();
+        if state != *last_sent {
+            to_all(&state);
+            *last_sent = state;
         }
     }
 
     /// Tells a peer, which is among the links by now, what the others were told.
-    pub(crate) fn repeat(&self, to_peer: impl FnOnce(&T)) {
-        let told = self.0.lock();
-        if *told != T::default() {
-            to_peer(&told);
+    pub(crate) fn resend(&self, to_peer: impl FnOnce(&T)) {
+        let last_sent = self.0.lock();
+        if *last_sent != T::default() {
+            to_peer(&last_sent);
         }
     }
 }
@@ -34,21 +34,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_news_is_told_and_a_new_peer_hears_the_last() {
-        let (told, mut all, mut new) = (Told::default(), Vec::new(), Vec::new());
+    fn only_changes_are_broadcast_and_new_peer_gets_latest() {
+        let (broadcaster, mut all, mut new) = (StateBroadcaster::default(), Vec::new(), Vec::new());
         for now in [0, 1, 1, 2, 0] {
-            told.update(|| now, |word| all.push(*word));
-            told.repeat(|word| new.push(*word));
+            broadcaster.update(|| now, |value| all.push(*value));
+            broadcaster.resend(|value| new.push(*value));
         }
         assert_eq!((all, new), (vec![1, 2, 0], vec![1, 1, 2]));
     }
 
     #[test]
-    fn nothing_else_is_told_between_reading_a_word_and_sending_it() {
-        let (told, mut is_alone) = (Told::default(), Vec::new());
-        let now = || u8::from(told.0.is_locked());
-        told.update(now, |_| is_alone.push(told.0.is_locked()));
-        told.repeat(|_| is_alone.push(told.0.is_locked()));
-        assert_eq!(is_alone, [true, true]);
+    fn state_is_read_and_sent_under_one_lock() {
+        let (broadcaster, mut was_locked) = (StateBroadcaster::default(), Vec::new());
+        let now = || u8::from(broadcaster.0.is_locked());
+        broadcaster.update(now, |_| was_locked.push(broadcaster.0.is_locked()));
+        broadcaster.resend(|_| was_locked.push(broadcaster.0.is_locked()));
+        assert_eq!(was_locked, [true, true]);
     }
 }

@@ -15,25 +15,31 @@
 use bytes::Bytes;
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_model::{Incarnation, Level, SessionId, ShardId};
+use warren_model::{FeatureLevel, Incarnation, SessionId, ShardId};
 pub(crate) use warren_queue::calls::*;
 use warren_transport::Frame;
 
 /// From node to node, of no session.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum ToNode {
+pub(crate) enum NodeMessage {
     /// The sending node leads a shard.
-    Leads { shard: ShardId, term: u64 },
+    LeaderElected { shard: ShardId, term: u64 },
     /// All of the sending node's sessions have attached their consumers to the leader of this term.
     Reattached { shard: ShardId, term: u64 },
     /// The resources that the sending node is low on.
-    Low { memory: bool, disk: bool },
+    Alarms { memory: bool, disk: bool },
     /// The sending node should lead a shard, and is ready to: it is linked with every node that is up.
-    Wants { shard: ShardId },
+    LeadershipRequest { shard: ShardId },
     /// The sending node has a replica of a shard that is not placed there, and asks the leader whether it is still a member.
-    HasReplica { shard: ShardId, last_log: LastLog },
+    MembershipQuery {
+        shard: ShardId,
+        last_log: LastLogIndex,
+    },
     /// The leader's answer to that: it is not, and its replica may go, if its log has not grown since.
-    Released { shard: ShardId, last_log: LastLog },
+    ReplicaRemoved {
+        shard: ShardId,
+        last_log: LastLogIndex,
+    },
     /// How many connections and channels the sending node has, of those whose number is limited.
     Usage(Usage),
 }
@@ -49,11 +55,11 @@ pub(crate) struct Usage {
 
 /// The index of the last entry of a replica's log, if it has any.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct LastLog(pub(crate) Option<u64>);
+pub(crate) struct LastLogIndex(pub(crate) Option<u64>);
 
 /// Everything that one turn of a lane has for one session of another node.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub(crate) struct Envelope {
+pub(crate) struct SessionEnvelope {
     pub(crate) incarnation: Incarnation,
     pub(crate) session: u64,
     pub(crate) events: Vec<ToSession>,
@@ -62,9 +68,9 @@ pub(crate) struct Envelope {
 /// A frame that does not decode.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed message between nodes: {0}")]
-pub(crate) struct Malformed(String);
+pub(crate) struct MalformedFrame(String);
 
-impl From<rancor::Error> for Malformed {
+impl From<rancor::Error> for MalformedFrame {
     fn from(error: rancor::Error) -> Self {
         Self(error.to_string())
     }
@@ -75,19 +81,19 @@ const TO_NODE: u8 = u8::MAX;
 /// In the same place: the version follows, and then the lane.
 const VERSIONED: u8 = 253;
 
-fn head_for(lane: u8, level: Level, archive: &[u8]) -> Vec<u8> {
-    if level >= Level::VERSIONED_CALLS {
-        [&[VERSIONED, level.0, lane], archive].concat()
+fn encode_head(worker: u8, level: FeatureLevel, archive: &[u8]) -> Vec<u8> {
+    if level >= FeatureLevel::VERSIONED_CALLS {
+        [&[VERSIONED, level.0, worker], archive].concat()
     } else {
-        [&[lane], archive].concat()
+        [&[worker], archive].concat()
     }
 }
 
-fn check_version(version: u8) -> Result<(), Malformed> {
-    let known = Level::NEWEST;
-    if Level(version) > known {
-        return Err(Malformed(format!(
-            "version {version}, and this release knows {known} at most"
+fn check_version(version: u8) -> Result<(), MalformedFrame> {
+    let newest = FeatureLevel::NEWEST;
+    if FeatureLevel(version) > newest {
+        return Err(MalformedFrame(format!(
+            "version {version}, and this release knows {newest} at most"
         )));
     }
     Ok(())
@@ -95,25 +101,26 @@ fn check_version(version: u8) -> Result<(), Malformed> {
 
 /// A frame from another node in the traffic class publish.
 #[derive(Debug)]
-pub(crate) enum FromPeer {
+pub(crate) enum PeerMessage {
     /// For a lane of this node.
-    Owner(u8, ToOwner),
-    Node(ToNode),
+    Worker(u8, ToQueueLeader),
+    Node(NodeMessage),
 }
 
 /// Puts a message to an owner's lane into a frame.
-pub(crate) fn encode_to_owner(
-    lane: u8,
-    message: &ToOwner,
-    level: Level,
-) -> Result<Frame, Malformed> {
-    let head = head_for(lane, level, &rkyv::to_bytes::<rancor::Error>(message)?);
+pub(crate) fn encode_to_worker(
+    worker: u8,
+    message: &ToQueueLeader,
+    level: FeatureLevel,
+) -> Result<Frame, MalformedFrame> {
+    let head = encode_head(worker, level, &rkyv::to_bytes::<rancor::Error>(message)?);
     let bulk = match message {
-        ToOwner::Publish(batch) => batch.block.clone(),
-        ToOwner::Shard(batch) => batch.block.clone(),
-        ToOwner::Settle(_) | ToOwner::Consumer(_) | ToOwner::Ask(_) | ToOwner::SessionGone(_) => {
-            Bytes::new()
-        }
+        ToQueueLeader::Publish(batch) => batch.block.clone(),
+        ToQueueLeader::Shard(batch) => batch.block.clone(),
+        ToQueueLeader::Settle(_)
+        | ToQueueLeader::Consumer(_)
+        | ToQueueLeader::Request(_)
+        | ToQueueLeader::SessionGone(_) => Bytes::new(),
     };
     Ok(Frame {
         head: head.into(),
@@ -121,31 +128,40 @@ pub(crate) fn encode_to_owner(
     })
 }
 
-pub(crate) fn encode_to_node(message: &ToNode, level: Level) -> Result<Frame, Malformed> {
-    let head = head_for(TO_NODE, level, &rkyv::to_bytes::<rancor::Error>(message)?);
+pub(crate) fn encode_to_node(
+    message: &NodeMessage,
+    level: FeatureLevel,
+) -> Result<Frame, MalformedFrame> {
+    let head = encode_head(TO_NODE, level, &rkyv::to_bytes::<rancor::Error>(message)?);
     Ok(Frame {
         head: head.into(),
         bulk: Bytes::new(),
     })
 }
 
-pub(crate) fn decode_from_peer(frame: Frame) -> Result<FromPeer, Malformed> {
-    let (lane, head) = match &frame.head[..] {
-        [VERSIONED, version, lane, head @ ..] => check_version(*version).map(|()| (*lane, head))?,
-        [lane, head @ ..] => (*lane, head),
-        [] => return Err(Malformed("empty head".into())),
+pub(crate) fn decode_from_peer(frame: Frame) -> Result<PeerMessage, MalformedFrame> {
+    let (worker, head) = match &frame.head[..] {
+        [VERSIONED, version, worker, head @ ..] => {
+            check_version(*version).map(|()| (*worker, head))?
+        }
+        [worker, head @ ..] => (*worker, head),
+        [] => return Err(MalformedFrame("empty head".into())),
     };
-    if lane == TO_NODE {
-        return Ok(FromPeer::Node(rkyv::from_bytes::<ToNode, rancor::Error>(
-            head,
-        )?));
+    if worker == TO_NODE {
+        return Ok(PeerMessage::Node(rkyv::from_bytes::<
+            NodeMessage,
+            rancor::Error,
+        >(head)?));
     }
-    let mut message = rkyv::from_bytes::<ToOwner, rancor::Error>(head)?;
+    let mut message = rkyv::from_bytes::<ToQueueLeader, rancor::Error>(head)?;
     let (items, block) = match &mut message {
-        ToOwner::Publish(batch) => (&batch.items, &mut batch.block),
-        ToOwner::Shard(batch) => (&batch.items, &mut batch.block),
-        ToOwner::Settle(_) | ToOwner::Consumer(_) | ToOwner::Ask(_) | ToOwner::SessionGone(_) => {
-            return Ok(FromPeer::Owner(lane, message));
+        ToQueueLeader::Publish(batch) => (&batch.items, &mut batch.block),
+        ToQueueLeader::Shard(batch) => (&batch.items, &mut batch.block),
+        ToQueueLeader::Settle(_)
+        | ToQueueLeader::Consumer(_)
+        | ToQueueLeader::Request(_)
+        | ToQueueLeader::SessionGone(_) => {
+            return Ok(PeerMessage::Worker(worker, message));
         }
     };
     *block = frame.bulk;
@@ -153,20 +169,20 @@ pub(crate) fn decode_from_peer(frame: Frame) -> Result<FromPeer, Malformed> {
         .iter()
         .find(|i| i.offset as usize + i.len as usize > block.len())
     {
-        return Err(Malformed(format!(
+        return Err(MalformedFrame(format!(
             "item {bad:?} lies outside of its block of {} bytes",
             block.len()
         )));
     }
-    Ok(FromPeer::Owner(lane, message))
+    Ok(PeerMessage::Worker(worker, message))
 }
 
 /// Puts a turn's events for one session into a frame: the records that they refer to are laid side by side in its bulk.
 pub(crate) fn encode_to_session(
     session: SessionId,
     mut events: Vec<ToSession>,
-    level: Level,
-) -> Result<Frame, Malformed> {
+    level: FeatureLevel,
+) -> Result<Frame, MalformedFrame> {
     let mut bulk = Vec::new();
     for event in &mut events {
         if let Some(deliveries) = deliveries_of(event) {
@@ -174,35 +190,36 @@ pub(crate) fn encode_to_session(
                 let block = deliveries
                     .blocks
                     .get(item.block as usize)
-                    .ok_or_else(|| Malformed("delivery without its block".into()))?;
+                    .ok_or_else(|| MalformedFrame("delivery without its block".into()))?;
                 let start = item.offset as usize;
-                item.offset = u32::try_from(bulk.len())
-                    .map_err(|_| Malformed("more than 4 GiB of deliveries in one turn".into()))?;
+                item.offset = u32::try_from(bulk.len()).map_err(|_| {
+                    MalformedFrame("more than 4 GiB of deliveries in one turn".into())
+                })?;
                 item.block = 0;
                 bulk.extend_from_slice(&block[start..start + item.len as usize]);
             }
         }
     }
-    let envelope = Envelope {
+    let envelope = SessionEnvelope {
         incarnation: session.incarnation,
         session: session.number,
         events,
     };
     let archive = rkyv::to_bytes::<rancor::Error>(&envelope)?;
-    let version = (level >= Level::VERSIONED_CALLS).then_some(level.0);
+    let version = (level >= FeatureLevel::VERSIONED_CALLS).then_some(level.0);
     Ok(Frame {
         head: [&archive, version.as_slice()].concat().into(),
         bulk: bulk.into(),
     })
 }
 
-pub(crate) fn decode_to_session(frame: Frame) -> Result<Envelope, Malformed> {
+pub(crate) fn decode_to_session(frame: Frame) -> Result<SessionEnvelope, MalformedFrame> {
     // An archive may begin with any byte, but ends with the highest of its count of events: 0.
     let archive = match &frame.head[..] {
         [archive @ .., version @ 1..=u8::MAX] => check_version(*version).map(|()| archive)?,
         archive => archive,
     };
-    let mut envelope = rkyv::from_bytes::<Envelope, rancor::Error>(archive)?;
+    let mut envelope = rkyv::from_bytes::<SessionEnvelope, rancor::Error>(archive)?;
     for event in &mut envelope.events {
         if let Some(deliveries) = deliveries_of(event) {
             deliveries.blocks = vec![frame.bulk.clone()];
@@ -211,7 +228,7 @@ pub(crate) fn decode_to_session(frame: Frame) -> Result<Envelope, Malformed> {
                 .iter()
                 .find(|i| i.block != 0 || i.offset as usize + i.len as usize > frame.bulk.len())
             {
-                return Err(Malformed(format!(
+                return Err(MalformedFrame(format!(
                     "delivery {bad:?} lies outside of its block of {} bytes",
                     frame.bulk.len()
                 )));
@@ -224,14 +241,14 @@ pub(crate) fn decode_to_session(frame: Frame) -> Result<Envelope, Malformed> {
 fn deliveries_of(event: &mut ToSession) -> Option<&mut Deliveries> {
     match event {
         ToSession::Deliveries(deliveries)
-        | ToSession::Answer {
-            answer: Answer::Got { deliveries, .. },
+        | ToSession::Response {
+            response: QueueResponse::GetOk { deliveries, .. },
             ..
         } => Some(deliveries),
         ToSession::Published { .. }
-        | ToSession::Answer { .. }
-        | ToSession::AskLeave { .. }
-        | ToSession::GiveBack { .. }
+        | ToSession::Response { .. }
+        | ToSession::RequestPermits { .. }
+        | ToSession::ReturnPermits { .. }
         | ToSession::Activity { .. }
         | ToSession::TimedOut { .. }
         | ToSession::Cancelled { .. } => None,
@@ -252,25 +269,26 @@ mod tests {
     }
 
     #[test]
-    fn batches_cross_with_their_block_and_items_outside_of_it_are_refused() {
-        let batch = Batch {
+    fn batch_round_trips_and_out_of_bounds_item_is_rejected() {
+        let batch = PublishBatch {
             session: session(),
             number: 3,
-            items: vec![Item {
+            items: vec![PublishItem {
                 queue: QueueId(1),
                 offset: 1,
                 len: 4,
             }],
             block: Bytes::from_static(b"hello"),
         };
-        let frame = encode_to_owner(2, &ToOwner::Publish(batch), Level::NEWEST).unwrap();
-        let FromPeer::Owner(lane, ToOwner::Publish(back)) =
+        let frame =
+            encode_to_worker(2, &ToQueueLeader::Publish(batch), FeatureLevel::NEWEST).unwrap();
+        let PeerMessage::Worker(worker, ToQueueLeader::Publish(back)) =
             decode_from_peer(frame.clone()).unwrap()
         else {
             panic!()
         };
         assert_eq!(
-            (lane, back.number, &back.block[..], back.items[0].len),
+            (worker, back.number, &back.block[..], back.items[0].len),
             (2, 3, &b"hello"[..], 4)
         );
         let short = Frame {
@@ -287,26 +305,26 @@ mod tests {
     }
 
     #[test]
-    fn messages_between_nodes_keep_their_bytes() {
-        let (shard, term, last_log) = (ShardId(6), 5, LastLog(Some(9)));
+    fn node_message_encoding_is_stable() {
+        let (shard, term, last_log) = (ShardId(6), 5, LastLogIndex(Some(9)));
         let usage = Usage {
             vhosts: vec![("v".into(), 2)],
             users: vec![("u".into(), 3, 4)],
         };
         let messages = [
-            ToNode::Leads { shard, term },
-            ToNode::Reattached { shard, term },
-            ToNode::Low {
+            NodeMessage::LeaderElected { shard, term },
+            NodeMessage::Reattached { shard, term },
+            NodeMessage::Alarms {
                 memory: false,
                 disk: true,
             },
-            ToNode::Wants { shard },
-            ToNode::HasReplica { shard, last_log },
-            ToNode::Released { shard, last_log },
-            ToNode::Usage(usage),
+            NodeMessage::LeadershipRequest { shard },
+            NodeMessage::MembershipQuery { shard, last_log },
+            NodeMessage::ReplicaRemoved { shard, last_log },
+            NodeMessage::Usage(usage),
         ];
         let hex = |message| -> String {
-            let head = encode_to_node(&message, Level::FIRST).unwrap().head;
+            let head = encode_to_node(&message, FeatureLevel::FIRST).unwrap().head;
             head.iter().map(|byte| format!("{byte:02x}")).collect()
         };
         let expected = [
@@ -322,29 +340,34 @@ mod tests {
     }
 
     #[test]
-    fn calls_say_their_version_from_level_4_on_and_a_newer_one_is_refused() {
-        let call = |level| encode_to_owner(2, &ToOwner::SessionGone(session()), level).unwrap();
+    fn frames_carry_version_from_level_4_and_newer_version_is_rejected() {
+        let call =
+            |level| encode_to_worker(2, &ToQueueLeader::SessionGone(session()), level).unwrap();
         let events = |level| {
             encode_to_session(session(), vec![ToSession::Cancelled { consumer: 4 }], level).unwrap()
         };
-        assert_eq!(call(Level(3)).head[..2], [2, 5]);
+        assert_eq!(call(FeatureLevel(3)).head[..2], [2, 5]);
         assert_eq!(
-            call(Level(4)).head,
-            [&[253, 4], &call(Level(3)).head[..]].concat()
+            call(FeatureLevel(4)).head,
+            [&[253, 4], &call(FeatureLevel(3)).head[..]].concat()
         );
         assert_eq!(
-            events(Level(4)).head,
-            [&events(Level(3)).head[..], &[4]].concat()
+            events(FeatureLevel(4)).head,
+            [&events(FeatureLevel(3)).head[..], &[4]].concat()
         );
-        for level in (1..=Level::NEWEST.0 + 1).map(Level) {
-            let is_read = matches!(decode_from_peer(call(level)), Ok(FromPeer::Owner(2, _)));
+        for level in (1..=FeatureLevel::NEWEST.0 + 1).map(FeatureLevel) {
+            let is_read = matches!(decode_from_peer(call(level)), Ok(PeerMessage::Worker(2, _)));
             let are_read = decode_to_session(events(level)).is_ok_and(|e| e.session == 9);
-            assert_eq!([is_read, are_read], [level <= Level::NEWEST; 2], "{level}");
+            assert_eq!(
+                [is_read, are_read],
+                [level <= FeatureLevel::NEWEST; 2],
+                "{level}"
+            );
         }
     }
 
     #[test]
-    fn deliveries_cross_with_their_records_alone() {
+    fn delivery_frame_contains_only_referenced_records() {
         let blocks = vec![
             Bytes::from_static(b"0123456789"),
             Bytes::from_static(b"abcdef"),
@@ -368,7 +391,7 @@ mod tests {
                 ToSession::Deliveries(deliveries),
                 ToSession::Cancelled { consumer: 4 },
             ],
-            Level::NEWEST,
+            FeatureLevel::NEWEST,
         )
         .unwrap();
         assert_eq!(&frame.bulk[..], b"cde78");

@@ -52,14 +52,16 @@ pub fn shard_of(vhost: &str, name: &str, shards: u16) -> ShardId {
 
 /// One of several, each as likely as another, by a queue's name. Choices of different `what` do
 /// not depend on each other.
-pub fn choose<T: Copy>(what: &str, vhost: &str, name: &str, of: &[T]) -> Option<T> {
-    of.get(spread(what, vhost, name, of.len())).copied()
+pub fn choose<T: Copy>(domain: &str, vhost: &str, name: &str, candidates: &[T]) -> Option<T> {
+    candidates
+        .get(spread(domain, vhost, name, candidates.len()))
+        .copied()
 }
 
 /// The upper half of a 128-bit product spreads a hash over `0..count` without the bias of a
 /// remainder.
-fn spread(what: &str, vhost: &str, name: &str, count: usize) -> usize {
-    let hash = hash(&[what, vhost, name].map(str::as_bytes));
+fn spread(domain: &str, vhost: &str, name: &str, count: usize) -> usize {
+    let hash = hash(&[domain, vhost, name].map(str::as_bytes));
     ((u128::from(hash) * count as u128) >> 64) as usize
 }
 
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_never_changes() {
+    fn hash_matches_golden_values() {
         assert_eq!(hash(&[]), 0xf52a_15e9_a9b5_e89b);
         assert_eq!(hash(&[b"queue", b"/", b"q1"]), 0xe585_8704_863e_7ccd);
         assert_ne!(hash(&[b"ab", b"c"]), hash(&[b"a", b"bc"]));

@@ -50,13 +50,13 @@ pub struct Move {
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Ring {
     /// By name, so that equal memberships are equal whatever order they came in.
-    members: Vec<Known>,
+    members: Vec<RingMember>,
     /// By position; the member's place in `members`.
     points: Vec<(u64, u16)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Known {
+struct RingMember {
     node: NodeId,
     name: String,
     up: bool,
@@ -65,8 +65,8 @@ struct Known {
 impl Ring {
     /// Makes the ring of these members. Their names are distinct; of equal ones, the one with the lowest id that is up counts.
     pub fn new<'a>(members: impl Iterator<Item = Member<'a>>) -> Self {
-        let mut members: Vec<Known> = members
-            .map(|member| Known {
+        let mut members: Vec<RingMember> = members
+            .map(|member| RingMember {
                 node: member.node,
                 name: member.name.to_owned(),
                 up: member.up,
@@ -93,7 +93,7 @@ impl Ring {
     }
 
     /// The shard's first member that is up.
-    pub fn owner(&self, shard: ShardId) -> Option<NodeId> {
+    pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
         self.first_up(position_of(shard))
     }
 
@@ -113,7 +113,7 @@ impl Ring {
     }
 
     /// Where a non-replicated queue that is declared now lives: with the first member up from the queue's position on.
-    pub fn place(&self, vhost: &str, name: &str) -> Option<NodeId> {
+    pub fn queue_node(&self, vhost: &str, name: &str) -> Option<NodeId> {
         self.first_up(hash(&[b"queue", vhost.as_bytes(), name.as_bytes()]))
     }
 
@@ -137,8 +137,8 @@ impl Ring {
             .map(|member| (member.node, member.name.as_str(), member.up, 0))
             .collect();
         for shard in (0..shards).map(ShardId) {
-            let owner = self.owner(shard);
-            if let Some(share) = shares.iter_mut().find(|share| Some(share.0) == owner) {
+            let leader = self.leader(shard);
+            if let Some(share) = shares.iter_mut().find(|share| Some(share.0) == leader) {
                 share.3 += 1;
             }
         }
@@ -155,8 +155,8 @@ impl Ring {
             );
             Move {
                 shard,
-                from: self.owner(shard),
-                to: other.owner(shard),
+                from: self.leader(shard),
+                to: other.leader(shard),
                 added: after
                     .iter()
                     .filter(|node| !before.contains(node))
@@ -183,7 +183,7 @@ impl Ring {
     }
 
     /// The members of the virtual nodes from a position on, once around.
-    fn clockwise(&self, position: u64) -> impl Iterator<Item = &Known> {
+    fn clockwise(&self, position: u64) -> impl Iterator<Item = &RingMember> {
         let start = self.points.partition_point(|(point, _)| *point < position);
         let (before, from) = self.points.split_at(start);
         from.iter()
@@ -215,30 +215,30 @@ mod tests {
         }))
     }
 
-    fn owners(ring: &Ring) -> Vec<Option<NodeId>> {
+    fn leaders(ring: &Ring) -> Vec<Option<NodeId>> {
         (0..SHARDS)
-            .map(|shard| ring.owner(ShardId(shard)))
+            .map(|shard| ring.leader(ShardId(shard)))
             .collect()
     }
 
     #[test]
-    fn an_empty_ring_owns_nothing() {
+    fn empty_ring_assigns_nothing() {
         let none = ring(&[]);
         assert_eq!(
             (
-                none.owner(ShardId(0)),
+                none.leader(ShardId(0)),
                 none.preferred(ShardId(0)),
-                none.place("/", "q")
+                none.queue_node("/", "q")
             ),
             (None, None, None)
         );
         assert!(none.replicas(ShardId(0), 3).is_empty());
-        assert_eq!(ring(&[(1, false)]).owner(ShardId(0)), None, "nobody is up");
+        assert_eq!(ring(&[(1, false)]).leader(ShardId(0)), None, "nobody is up");
         assert_eq!(ring(&[(1, false)]).preferred(ShardId(0)), Some(NodeId(1)));
     }
 
     #[test]
-    fn order_and_identity_do_not_matter_and_the_ring_never_changes() {
+    fn ring_depends_only_on_names_and_matches_golden_values() {
         let abc = ring(&[(1, true), (2, true), (3, true)]);
         assert_eq!(abc, ring(&[(3, true), (1, true), (2, true)]));
         // A node of another identity under the same name takes its place.
@@ -253,9 +253,9 @@ mod tests {
         );
         for shard in (0..SHARDS).map(ShardId) {
             let expected = abc
-                .owner(shard)
+                .leader(shard)
                 .map(|node| if node == NodeId(2) { NodeId(9) } else { node });
-            assert_eq!(replaced.owner(shard), expected);
+            assert_eq!(replaced.leader(shard), expected);
         }
         let golden: Vec<u64> = (0..16)
             .map(|shard| abc.preferred(ShardId(shard)).unwrap().0)
@@ -279,15 +279,15 @@ mod tests {
     }
 
     #[test]
-    fn a_node_going_down_moves_only_its_share_and_gets_exactly_that_back() {
+    fn down_node_moves_only_its_share_and_regains_it() {
         let up = ring(&[(1, true), (2, true), (3, true), (4, true)]);
         let down = ring(&[(1, true), (2, false), (3, true), (4, true)]);
-        let (before, during) = (owners(&up), owners(&down));
-        let mut heirs: BTreeMap<NodeId, u32> = BTreeMap::new();
+        let (before, during) = (leaders(&up), leaders(&down));
+        let mut successors: BTreeMap<NodeId, u32> = BTreeMap::new();
         for (shard, (before, during)) in before.iter().zip(&during).enumerate() {
             if *before == Some(NodeId(2)) {
                 assert_ne!(*during, Some(NodeId(2)));
-                *heirs.entry(during.unwrap()).or_default() += 1;
+                *successors.entry(during.unwrap()).or_default() += 1;
             } else {
                 assert_eq!(
                     before, during,
@@ -303,9 +303,9 @@ mod tests {
             );
         }
         assert_eq!(
-            heirs.len(),
+            successors.len(),
             3,
-            "its share is spread over the others: {heirs:?}"
+            "its share is spread over the others: {successors:?}"
         );
         let moved = up.plan(&down, SHARDS);
         assert!(moved.iter().all(|change| change.from == Some(NodeId(2))
@@ -324,13 +324,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_joins_takes_no_more_than_its_share() {
+    fn joining_node_takes_only_its_fair_share() {
         for n in 1..=8u64 {
             let members: Vec<(u64, bool)> = (1..=n).map(|node| (node, true)).collect();
             let more: Vec<(u64, bool)> = (1..=n + 1).map(|node| (node, true)).collect();
             let (before, after) = (ring(&members), ring(&more));
             let mut gained = 0;
-            for (was, is) in owners(&before).into_iter().zip(owners(&after)) {
+            for (was, is) in leaders(&before).into_iter().zip(leaders(&after)) {
                 if was != is {
                     assert_eq!(is, Some(NodeId(n + 1)), "what moves, moves to the new node");
                     gained += 1;
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_distinct_and_as_many_as_there_are() {
+    fn replicas_are_distinct_and_capped_by_member_count() {
         let five = ring(&[(1, true), (2, false), (3, true), (4, true), (5, true)]);
         for shard in (0..SHARDS).map(ShardId) {
             let replicas = five.replicas(shard, 3);
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_node_changes_only_the_replica_sets_that_it_was_in() {
+    fn removing_node_changes_only_its_replica_sets() {
         let (four, three) = (
             ring(&[(1, true), (2, true), (3, true), (4, true)]),
             ring(&[(1, true), (2, true), (3, true)]),
@@ -380,19 +380,19 @@ mod tests {
     }
 
     #[test]
-    fn queues_without_replicas_spread_and_avoid_nodes_that_are_down() {
+    fn non_replicated_queues_spread_evenly_and_avoid_down_nodes() {
         let three = ring(&[(1, true), (2, true), (3, true)]);
         let two = ring(&[(1, true), (2, true), (3, false)]);
         let mut counts: BTreeMap<NodeId, u32> = BTreeMap::new();
         for i in 0..9000 {
             let name = format!("q{i}");
-            let place = three.place("/", &name).unwrap();
-            *counts.entry(place).or_default() += 1;
-            let without = two.place("/", &name).unwrap();
-            assert!(if place == NodeId(3) {
+            let node = three.queue_node("/", &name).unwrap();
+            *counts.entry(node).or_default() += 1;
+            let without = two.queue_node("/", &name).unwrap();
+            assert!(if node == NodeId(3) {
                 without != NodeId(3)
             } else {
-                without == place
+                without == node
             });
         }
         assert!(

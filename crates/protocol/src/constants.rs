@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_follow_the_codes() {
+    fn reply_name_matches_code() {
         assert_eq!(reply_name(404), "NOT_FOUND");
         assert_eq!(reply_name(406), "PRECONDITION_FAILED");
         assert_eq!(reply_name(541), "INTERNAL_ERROR");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn soft_errors_are_the_specifications() {
+    fn soft_errors_match_specification() {
         let soft: Vec<u16> = (300..600)
             .filter(|code| !is_connection_error(*code))
             .collect();

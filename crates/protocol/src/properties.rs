@@ -69,7 +69,7 @@ pub fn delivery_mode(raw: &[u8]) -> Option<u8> {
     if !flags.has_delivery_mode() {
         return None;
     }
-    behind_headers(raw, flags)?.u8("").ok()
+    reader_after_headers(raw, flags)?.u8("").ok()
 }
 
 /// The priority and the expiration, as far as the list has them and is well-formed up to there.
@@ -80,24 +80,24 @@ pub fn priority_and_expiration(raw: &[u8]) -> (Option<u8>, Option<ShortStr<'_>>)
     if !flags.has_priority() && !flags.has_expiration() {
         return (None, None);
     }
-    let Some(mut reader) = behind_headers(raw, flags) else {
+    let Some(mut reader) = reader_after_headers(raw, flags) else {
         return (None, None);
     };
     let [_, priority] = [flags.has_delivery_mode(), flags.has_priority()]
-        .map(|is_there| is_there.then(|| reader.u8("").ok()).flatten());
+        .map(|present| present.then(|| reader.u8("").ok()).flatten());
     let texts = [
         flags.has_correlation_id(),
         flags.has_reply_to(),
         flags.has_expiration(),
     ];
     let [_, _, expiration] =
-        texts.map(|is_there| is_there.then(|| reader.short_str("").ok()).flatten());
+        texts.map(|present| present.then(|| reader.short_str("").ok()).flatten());
     (priority, expiration)
 }
 
 /// A reader that has skipped the headers and all before them.
 #[inline]
-fn behind_headers(raw: &[u8], flags: PropertyFlags) -> Option<Reader<'_>> {
+fn reader_after_headers(raw: &[u8], flags: PropertyFlags) -> Option<Reader<'_>> {
     let mut reader = Reader::new(raw);
     skip_flag_words(&mut reader).ok()?;
     if flags.has_content_type() {

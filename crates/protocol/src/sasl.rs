@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain() {
+    fn plain_response_is_parsed_strictly() {
         assert_eq!(
             parse_plain(b"\0guest\0secret"),
             Some((&b"guest"[..], &b"secret"[..]))
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn amqplain() {
+    fn amqplain_response_requires_login_and_password() {
         let response = b"\x05LOGINS\0\0\0\x05guest\x08PASSWORDS\0\0\0\x06secret";
         assert_eq!(
             parse_amqplain(response),

@@ -40,7 +40,7 @@ impl<'a> ShortStr<'a> {
 
     /// For bytes that a one-byte length has just measured, or that this crate has cut.
     #[inline]
-    pub(crate) const fn from_measured(bytes: &'a [u8]) -> Self {
+    pub(crate) const fn new_unchecked(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
@@ -62,7 +62,7 @@ impl<'a> ShortStr<'a> {
     /// Whether it is UTF-8. Quicker than [`Self::as_str`] for the names of each publish.
     #[inline]
     #[must_use]
-    pub fn is_text(&self) -> bool {
+    pub fn is_utf8(&self) -> bool {
         self.0.is_ascii() || self.as_str().is_ok()
     }
 
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_kept_but_are_no_text() {
+    fn invalid_utf8_is_preserved_but_not_convertible() {
         let short = ShortStr::new(b"a\xff").unwrap();
         assert_eq!(short.as_bytes(), b"a\xff");
         assert_eq!(short.as_str(), Err(DecodeError::BadUtf8));

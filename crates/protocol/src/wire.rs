@@ -75,7 +75,7 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     pub(crate) fn short_str(&mut self, what: &'static str) -> Result<ShortStr<'a>, DecodeError> {
         let len = usize::from(self.u8(what)?);
-        Ok(ShortStr::from_measured(self.bytes(len, what)?))
+        Ok(ShortStr::new_unchecked(self.bytes(len, what)?))
     }
 
     #[inline(always)]

@@ -7,49 +7,49 @@
 // rkyv's derive makes public archived twins that cannot be given docs.
 #![allow(missing_docs)]
 
-use crate::mark::Reason;
+use crate::mark::DeathReason;
 use bytes::Bytes;
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{
-    ConsumerId, QueueId, SessionId, Settlement, ShardId, Subscription, Terms, planted,
+    ConsumerId, ConsumerOptions, QueueId, SessionId, Settlement, ShardId, Subscription, planted,
 };
 
 /// From a session to a queue owner's lane. Everything a session sends to one lane arrives in order.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub enum ToOwner {
-    Publish(Batch),
+pub enum ToQueueLeader {
+    Publish(PublishBatch),
     Shard(ShardBatch),
-    Settle(Settlements),
-    Consumer(ConsumerCall),
-    Ask(Question),
+    Settle(SettlementBatch),
+    Consumer(ConsumerControl),
+    Request(QueueRequest),
     /// The session is over.
     SessionGone(SessionId),
 }
 
-impl ToOwner {
+impl ToQueueLeader {
     /// The session that it comes from.
     pub fn session(&self) -> SessionId {
         match self {
-            Self::Publish(Batch { session, .. })
+            Self::Publish(PublishBatch { session, .. })
             | Self::Shard(ShardBatch { session, .. })
-            | Self::Settle(Settlements { session, .. })
-            | Self::Ask(Question { session, .. })
+            | Self::Settle(SettlementBatch { session, .. })
+            | Self::Request(QueueRequest { session, .. })
             | Self::SessionGone(session) => *session,
-            Self::Consumer(call) => call.consumer.session,
+            Self::Consumer(control) => control.consumer.session,
         }
     }
 
     /// The newest of the queues that the routing table must know for it.
     pub fn newest_queue(&self) -> Option<QueueId> {
-        let of_items = |items: &[Item]| items.iter().map(|item| item.queue).max();
+        let of_items = |items: &[PublishItem]| items.iter().map(|item| item.queue).max();
         match self {
             Self::Publish(batch) => of_items(&batch.items),
             Self::Shard(batch) => {
                 of_items(&batch.items).max(batch.settled.iter().map(|s| s.queue).max())
             }
-            Self::Ask(question) => Some(question.queue),
-            Self::Consumer(call) => Some(call.queue),
+            Self::Request(request) => Some(request.queue),
+            Self::Consumer(control) => Some(control.queue),
             Self::Settle(_) | Self::SessionGone(_) => None,
         }
     }
@@ -57,11 +57,11 @@ impl ToOwner {
 
 /// Publishes of one session for queues of one lane that are not replicated.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub struct Batch {
+pub struct PublishBatch {
     pub session: SessionId,
     /// Number of the batch within the session; its outcome names it.
     pub number: u64,
-    pub items: Vec<Item>,
+    pub items: Vec<PublishItem>,
     /// The records.
     #[rkyv(with = Skip)]
     pub block: Bytes,
@@ -74,8 +74,8 @@ pub struct ShardBatch {
     pub session: SessionId,
     /// Counts the session's batches for this shard, from 1 on, without gaps: so a leader knows what it has, and what it lacks.
     pub number: u64,
-    pub items: Vec<Item>,
-    pub settled: Vec<Settled>,
+    pub items: Vec<PublishItem>,
+    pub settled: Vec<SettlementItem>,
     /// The records.
     #[rkyv(with = Skip)]
     pub block: Bytes,
@@ -83,20 +83,20 @@ pub struct ShardBatch {
 
 /// One message for one queue.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
-pub struct Item {
+pub struct PublishItem {
     pub queue: QueueId,
     pub offset: u32,
     pub len: u32,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub struct Settlements {
+pub struct SettlementBatch {
     pub session: SessionId,
-    pub items: Vec<Settled>,
+    pub items: Vec<SettlementItem>,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
-pub struct Settled {
+pub struct SettlementItem {
     pub queue: QueueId,
     pub consumer: u32,
     pub position: u64,
@@ -105,31 +105,31 @@ pub struct Settled {
 
 /// Something about a consumer that needs no answer.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
-pub struct ConsumerCall {
+pub struct ConsumerControl {
     pub consumer: ConsumerId,
     pub queue: QueueId,
-    pub call: Call,
+    pub action: ControlAction,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Call {
+pub enum ControlAction {
     Credit(u32),
-    Grant(u32),
-    ByLeave(bool),
+    GrantPermits(u32),
+    SetNeedsPermits(bool),
     Release,
 }
 
-/// A request that is answered with [`ToSession::Answer`].
+/// A request that is answered with [`ToSession::Response`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub struct Question {
+pub struct QueueRequest {
     pub session: SessionId,
     pub id: u64,
     pub queue: QueueId,
-    pub ask: Ask,
+    pub kind: QueueRequestKind,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub enum Ask {
+pub enum QueueRequestKind {
     Count,
     Consume {
         consumer: u32,
@@ -140,7 +140,7 @@ pub enum Ask {
     Reattach {
         consumer: u32,
         subscription: Option<Subscription>,
-        holds: Vec<u64>,
+        unacked: Vec<u64>,
     },
     Cancel {
         consumer: u32,
@@ -162,42 +162,42 @@ pub enum Ask {
     Fence,
     /// The terms of the consumer that the session asks for next. Nobody awaits its answer. From
     /// level 3 on.
-    Terms {
+    ConsumerOptions {
         consumer: u32,
-        terms: Terms,
+        options: ConsumerOptions,
     },
     /// From level 3 on.
-    Operate(Box<Operation>),
+    Admin(Box<QueueOperation>),
     /// Follows [`Ask::Reattach`]. Nobody awaits its answer. From level 4 on.
-    Ages {
+    UnackedAges {
         consumer: u32,
-        ages: Vec<Age>,
+        ages: Vec<UnackedAge>,
     },
 }
 
 /// The time for which a consumer has held a message.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Age {
+pub struct UnackedAge {
     pub position: u64,
-    pub held_ms: u64,
+    pub unacked_ms: u64,
 }
 
-impl Ask {
+impl QueueRequestKind {
     /// Whether it keeps a queue from expiring.
-    pub fn is_use(&self) -> bool {
+    pub fn resets_idle_timer(&self) -> bool {
         if planted!(UsesForgotten) {
             return false;
         }
         // Else a queue that stayed only for its parked messages would take them along.
-        if let Ask::Operate(operation) = self {
-            return matches!(**operation, Operation::Unpark { .. });
+        if let QueueRequestKind::Admin(operation) = self {
+            return matches!(**operation, QueueOperation::Unpark { .. });
         }
         matches!(
             self,
-            Ask::Count
-                | Ask::Get { .. }
-                | Ask::Consume { .. }
-                | Ask::Reattach {
+            QueueRequestKind::Count
+                | QueueRequestKind::Get { .. }
+                | QueueRequestKind::Consume { .. }
+                | QueueRequestKind::Reattach {
                     subscription: Some(_),
                     ..
                 }
@@ -207,35 +207,37 @@ impl Ask {
     /// The consumer or getter that it attaches to the queue.
     pub fn consumer(&self) -> Option<u32> {
         match self {
-            Ask::Consume { consumer, .. }
-            | Ask::Reattach { consumer, .. }
-            | Ask::Get { consumer, .. }
-            | Ask::Terms { consumer, .. } => Some(*consumer),
-            Ask::Count
-            | Ask::Cancel { .. }
-            | Ask::Purge
-            | Ask::Delete { .. }
-            | Ask::Fence
-            | Ask::Ages { .. }
-            | Ask::Operate(_) => None,
+            QueueRequestKind::Consume { consumer, .. }
+            | QueueRequestKind::Reattach { consumer, .. }
+            | QueueRequestKind::Get { consumer, .. }
+            | QueueRequestKind::ConsumerOptions { consumer, .. } => Some(*consumer),
+            QueueRequestKind::Count
+            | QueueRequestKind::Cancel { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Fence
+            | QueueRequestKind::UnackedAges { .. }
+            | QueueRequestKind::Admin(_) => None,
         }
     }
 
     /// The answer if its queue is not in the routing table any more.
-    pub fn answer_of_deleted_queue(&self) -> Answer {
+    pub fn response_for_deleted_queue(&self) -> QueueResponse {
         match self {
-            Ask::Cancel { .. } | Ask::Fence | Ask::Terms { .. } | Ask::Ages { .. } => Answer::Done,
+            QueueRequestKind::Cancel { .. }
+            | QueueRequestKind::Fence
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. } => QueueResponse::Done,
             // Other nodes may route to it yet: the session asks the log.
-            Ask::Delete { .. } => Answer::NotHere,
-            Ask::Count
-            | Ask::Consume { .. }
-            | Ask::Reattach { .. }
-            | Ask::Get { .. }
-            | Ask::Purge
-            | Ask::Operate(_) => {
-                let warren_model::Refusal { code, text } =
-                    warren_model::Refusal::deleted_meanwhile();
-                Answer::Refused { code, text }
+            QueueRequestKind::Delete { .. } => QueueResponse::NotLeader,
+            QueueRequestKind::Count
+            | QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Reattach { .. }
+            | QueueRequestKind::Get { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Admin(_) => {
+                let warren_model::Refusal { code, text } = warren_model::Refusal::queue_deleted();
+                QueueResponse::Refused { code, text }
             }
         }
     }
@@ -243,16 +245,21 @@ impl Ask {
     /// Whether the answer depends on who consumes from the queue and holds its messages.
     pub fn depends_on_consumers(&self, auto_delete: bool) -> bool {
         match self {
-            Ask::Count | Ask::Consume { .. } | Ask::Get { .. } | Ask::Purge | Ask::Operate(_) => {
-                true
-            }
-            Ask::Delete {
+            QueueRequestKind::Count
+            | QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Get { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Admin(_) => true,
+            QueueRequestKind::Delete {
                 if_unused,
                 if_empty,
                 ..
             } => *if_unused || *if_empty,
-            Ask::Cancel { .. } => auto_delete,
-            Ask::Reattach { .. } | Ask::Fence | Ask::Terms { .. } | Ask::Ages { .. } => false,
+            QueueRequestKind::Cancel { .. } => auto_delete,
+            QueueRequestKind::Reattach { .. }
+            | QueueRequestKind::Fence
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. } => false,
         }
     }
 
@@ -261,31 +268,31 @@ impl Ask {
     pub fn is_harmful_if_late(&self) -> bool {
         matches!(
             self,
-            Ask::Get { .. }
-                | Ask::Purge
-                | Ask::Delete {
+            QueueRequestKind::Get { .. }
+                | QueueRequestKind::Purge
+                | QueueRequestKind::Delete {
                     if_unused: true,
                     ..
                 }
-                | Ask::Delete { if_empty: true, .. }
+                | QueueRequestKind::Delete { if_empty: true, .. }
         )
     }
 
     /// Whether the requester is told so when nobody answers in time. A session that comes back or
     /// ends something waits for as long as the queue is there.
-    pub fn must_be_answered(&self) -> bool {
+    pub fn can_time_out(&self) -> bool {
         match self {
-            Ask::Count
-            | Ask::Get { .. }
-            | Ask::Purge
-            | Ask::Consume { .. }
-            | Ask::Delete { .. }
-            | Ask::Operate(_) => true,
-            Ask::Reattach { .. }
-            | Ask::Cancel { .. }
-            | Ask::Fence
-            | Ask::Terms { .. }
-            | Ask::Ages { .. } => false,
+            QueueRequestKind::Count
+            | QueueRequestKind::Get { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Admin(_) => true,
+            QueueRequestKind::Reattach { .. }
+            | QueueRequestKind::Cancel { .. }
+            | QueueRequestKind::Fence
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. } => false,
         }
     }
 }
@@ -301,15 +308,15 @@ pub enum ToSession {
         number: u64,
         refused: Vec<u32>,
     },
-    Answer {
+    Response {
         id: u64,
-        answer: Answer,
+        response: QueueResponse,
     },
     /// A consumer that needs leave has messages.
-    AskLeave {
+    RequestPermits {
         consumer: u32,
     },
-    GiveBack {
+    ReturnPermits {
         consumer: u32,
         unused: u32,
     },
@@ -350,15 +357,15 @@ pub struct DeliveryItem {
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub enum Answer {
+pub enum QueueResponse {
     Done,
     Counts {
         messages: u64,
         consumers: u32,
     },
-    Counted(u64),
+    MessageCount(u64),
     Empty,
-    Got {
+    GetOk {
         remaining: u64,
         deliveries: Deliveries,
     },
@@ -367,48 +374,51 @@ pub enum Answer {
         text: String,
     },
     /// The queue is not with this node (any more): resolve its owner anew.
-    NotHere,
+    NotLeader,
     /// A consumer is attached again, and does not hold these positions, though it says so. It comes
     /// a second time if the consumer has claimed more in vain; earlier releases pass that over.
     Attached {
         lost: Vec<u64>,
     },
     /// Messages, and the position that the queue's next one will get. From level 3 on.
-    Found {
-        messages: Vec<Found>,
+    Browsed {
+        messages: Vec<BrowsedMessage>,
         next: u64,
     },
 }
 
 /// An operator's request to a queue. From level 3 on.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub enum Operation {
+pub enum QueueOperation {
     /// Deliveries wait, or go on. Answer: [`Answer::Done`].
     Pause(bool),
     /// Copies of messages `before` a position, fewer than `count` if they are large.
-    /// Answer: [`Answer::Found`].
-    Look {
-        shelf: Shelf,
-        behind: Option<Cursor>,
+    /// Answer: [`Answer::Browsed`].
+    Browse {
+        set: MessageSet,
+        after: Option<BrowseCursor>,
         before: u64,
         count: u32,
     },
-    /// Messages go, as far as they are still on the shelf. Answer: [`Answer::Counted`].
-    Remove { shelf: Shelf, positions: Vec<u64> },
-    /// Parked messages become ready. Answer: [`Answer::Counted`].
+    /// Messages go, as far as they are still on the shelf. Answer: [`Answer::MessageCount`].
+    Remove {
+        set: MessageSet,
+        positions: Vec<u64>,
+    },
+    /// Parked messages become ready. Answer: [`Answer::MessageCount`].
     Unpark { positions: Vec<u64> },
 }
 
 /// The messages of a queue that an operator means.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Shelf {
+pub enum MessageSet {
     Ready,
     Parked,
 }
 
 /// A message's place in the order of its shelf.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Cursor {
+pub struct BrowseCursor {
     pub rank: i16,
     pub due_ms: u64,
     pub position: u64,
@@ -416,12 +426,12 @@ pub struct Cursor {
 
 /// A message that a look has found.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
-pub struct Found {
-    pub cursor: Cursor,
+pub struct BrowsedMessage {
+    pub cursor: BrowseCursor,
     pub redelivered: bool,
     /// How long it has been on its shelf.
     pub age_ms: u64,
     /// Why it is parked, if it is.
-    pub reason: Option<Reason>,
+    pub reason: Option<DeathReason>,
     pub record: Vec<u8>,
 }

@@ -3,11 +3,11 @@
 //! A shard's log has one for each change, from level 4 on, so any replica can tell what became of
 //! a message.
 
-use crate::mark::Reason;
+use crate::mark::DeathReason;
 
 /// A cause.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Cause {
+pub enum ChangeCause {
     /// A consumer acknowledged it.
     Accepted,
     /// It went to a consumer that does not acknowledge.
@@ -44,7 +44,7 @@ pub enum Cause {
     LinkLost,
 }
 
-impl Cause {
+impl ChangeCause {
     /// All causes, in the order of their stored numbers.
     pub(crate) const ALL: [Self; 17] = [
         Self::Accepted,
@@ -72,13 +72,13 @@ impl Cause {
     }
 }
 
-impl From<Reason> for Cause {
-    fn from(reason: Reason) -> Self {
+impl From<DeathReason> for ChangeCause {
+    fn from(reason: DeathReason) -> Self {
         match reason {
-            Reason::Rejected => Self::Rejected,
-            Reason::Expired => Self::Expired,
-            Reason::Maxlen => Self::Maxlen,
-            Reason::DeliveryLimit => Self::DeliveryLimit,
+            DeathReason::Rejected => Self::Rejected,
+            DeathReason::Expired => Self::Expired,
+            DeathReason::Maxlen => Self::Maxlen,
+            DeathReason::DeliveryLimit => Self::DeliveryLimit,
         }
     }
 }

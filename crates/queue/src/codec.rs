@@ -22,9 +22,9 @@ pub(crate) fn put_consumer(bytes: &mut Vec<u8>, consumer: ConsumerId) {
 }
 
 /// Reads from the front; each call answers None where the bytes end too early.
-pub(crate) struct Read<'a>(pub(crate) &'a [u8]);
+pub(crate) struct ByteReader<'a>(pub(crate) &'a [u8]);
 
-impl Read<'_> {
+impl ByteReader<'_> {
     pub(crate) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (head, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;

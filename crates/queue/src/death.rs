@@ -1,22 +1,22 @@
 //! A dead letter's history in its header `x-death`, as RabbitMQ 4 writes it, and the cycle rule.
 //!
 //! The header has one entry for each pair of queue and reason, the latest death first. Only a
-//! header that the broker wrote counts ([`Flags::DEAD_LETTER`]): a client's own is replaced.
+//! header that the broker wrote counts ([`RecordFlags::DEAD_LETTER`]): a client's own is replaced.
 
-use crate::headers::{HEADER_BYTES, carried_over, record_of};
-use crate::mark::Reason;
-use warren_model::head::Flags;
+use crate::headers::{HEADER_BYTES, copy_headers, encode_record};
+use crate::mark::DeathReason;
+use warren_model::head::RecordFlags;
 use warren_model::message::Message;
-use warren_model::rules::DeadLetters;
+use warren_model::rules::DeadLetterTarget;
 use warren_protocol::{Array, Properties, Table, TableBuilder, Value};
 
-const HISTORY: &str = "x-death";
-const FIRST: [&str; 3] = [
+const X_DEATH: &str = "x-death";
+const FIRST_DEATH_HEADERS: [&str; 3] = [
     "x-first-death-exchange",
     "x-first-death-queue",
     "x-first-death-reason",
 ];
-const LAST: [&str; 3] = [
+const LAST_DEATH_HEADERS: [&str; 3] = [
     "x-last-death-exchange",
     "x-last-death-queue",
     "x-last-death-reason",
@@ -28,59 +28,67 @@ pub struct Death<'a> {
     /// The queue that it dies in.
     pub queue: &'a str,
     /// Why.
-    pub reason: Reason,
+    pub reason: DeathReason,
     /// When, in seconds since the Unix epoch.
     pub time_s: u64,
 }
 
 /// A message on its way to a dead-letter exchange.
 #[derive(Clone, Debug)]
-pub struct Letter {
+pub struct DeadLetterPublish {
     /// Its record, with the exchange and its new history.
     pub record: Vec<u8>,
     /// The keys that it is routed by.
     pub keys: Vec<Vec<u8>>,
     /// Queues that get no copy, since it would go round in a circle without a rejection.
-    pub barred: Vec<Vec<u8>>,
+    pub excluded_queues: Vec<Vec<u8>>,
 }
 
 impl Death<'_> {
     /// The dead letter of a record. None if the record is malformed.
-    pub fn letter(&self, record: &[u8], to: &DeadLetters) -> Option<Letter> {
-        let (message, flags) = (Message::read(record, 0).ok()?, Flags::of(record));
+    pub fn dead_letter(
+        &self,
+        record: &[u8],
+        target: &DeadLetterTarget,
+    ) -> Option<DeadLetterPublish> {
+        let (message, flags) = (Message::read(record, 0).ok()?, RecordFlags::of(record));
         let properties = Properties::parse(message.properties).ok()?;
-        let before = properties.headers.unwrap_or_default();
-        let died_before = flags.has(Flags::DEAD_LETTER);
-        let history: Vec<Table<'_>> = entries(before).filter(|_| died_before).collect();
-        let keeps_blind = to.routing_key.is_none() && flags.has(Flags::BLIND_COPIES);
-        let mut headers = carried_over(properties.headers, flags, |name| {
+        let old_headers = properties.headers.unwrap_or_default();
+        let died_before = flags.has(RecordFlags::DEAD_LETTER);
+        let history: Vec<Table<'_>> = entries(old_headers).filter(|_| died_before).collect();
+        let keeps_bcc = target.routing_key.is_none() && flags.has(RecordFlags::HAS_BCC);
+        let mut headers = copy_headers(properties.headers, flags, |name| {
             let is_among = |names: [&str; 3]| names.map(str::as_bytes).contains(&name);
-            name == HISTORY.as_bytes()
-                || is_among(LAST)
-                || (is_among(FIRST) && !died_before)
-                || (name == b"BCC" && !keeps_blind)
+            name == X_DEATH.as_bytes()
+                || is_among(LAST_DEATH_HEADERS)
+                || (is_among(FIRST_DEATH_HEADERS) && !died_before)
+                || (name == b"BCC" && !keeps_bcc)
         });
-        let is_replaced = flags.has(Flags::KEYS_REPLACED);
-        let copies = texts(before, "CC").filter(|_| !is_replaced);
-        let open_keys: Vec<_> = std::iter::once(message.routing_key).chain(copies).collect();
-        let first = || self.entry(message.exchange, &open_keys, &properties);
-        let deaths = self.history(&history, first)?;
+        let is_replaced = flags.has(RecordFlags::KEYS_REPLACED);
+        let cc_keys = routing_keys(old_headers, "CC").filter(|_| !is_replaced);
+        let visible_keys: Vec<_> = std::iter::once(message.routing_key)
+            .chain(cc_keys)
+            .collect();
+        let first = || self.entry(message.exchange, &visible_keys, &properties);
+        let deaths = self.updated_history(&history, first)?;
         headers.put_value(
-            HISTORY.as_bytes(),
+            X_DEATH.as_bytes(),
             &Value::Array(Array::parse(&deaths).ok()?),
         );
         if !died_before {
-            self.summarize(FIRST, message.exchange, &mut headers);
+            self.put_summary_headers(FIRST_DEATH_HEADERS, message.exchange, &mut headers);
         }
-        self.summarize(LAST, message.exchange, &mut headers);
-        let keys: Vec<Vec<u8>> = match &to.routing_key {
+        self.put_summary_headers(LAST_DEATH_HEADERS, message.exchange, &mut headers);
+        let keys: Vec<Vec<u8>> = match &target.routing_key {
             Some(key) => vec![key.clone()],
-            None => (open_keys.into_iter().chain(texts(before, "BCC")))
-                .map(<[u8]>::to_vec)
-                .collect(),
+            None => (visible_keys
+                .into_iter()
+                .chain(routing_keys(old_headers, "BCC")))
+            .map(<[u8]>::to_vec)
+            .collect(),
         };
         let letter = Message {
-            exchange: &to.exchange,
+            exchange: &target.exchange,
             routing_key: keys.first()?,
             ..message
         };
@@ -88,7 +96,7 @@ impl Death<'_> {
             return None;
         }
         let expiration = None;
-        let mut record = record_of(
+        let mut record = encode_record(
             letter,
             Properties {
                 expiration,
@@ -96,37 +104,37 @@ impl Death<'_> {
             },
             &headers,
         );
-        Flags::DEAD_LETTER.set_in(&mut record);
-        if keeps_blind {
-            Flags::BLIND_COPIES.set_in(&mut record);
+        RecordFlags::DEAD_LETTER.set_in(&mut record);
+        if keeps_bcc {
+            RecordFlags::HAS_BCC.set_in(&mut record);
         }
-        if is_replaced || to.routing_key.is_some() {
-            Flags::KEYS_REPLACED.set_in(&mut record);
+        if is_replaced || target.routing_key.is_some() {
+            RecordFlags::KEYS_REPLACED.set_in(&mut record);
         }
-        let barred = self.barred(&history);
-        Some(Letter {
+        let excluded_queues = self.cycle_queues(&history);
+        Some(DeadLetterPublish {
             record,
             keys,
-            barred,
+            excluded_queues,
         })
     }
 
     /// The elements of the header `x-death`. `first` makes the entry of a first such death.
-    fn history(
+    fn updated_history(
         &self,
         before: &[Table<'_>],
         first: impl FnOnce() -> Option<TableBuilder>,
     ) -> Option<Vec<u8>> {
-        let is_again = |entry: &&Table<'_>| {
+        let is_same_death = |entry: &&Table<'_>| {
             text(**entry, "queue") == self.queue.as_bytes()
                 && text(**entry, "reason") == self.reason.name().as_bytes()
         };
-        let latest = match before.iter().find(is_again) {
-            Some(entry) => counted_once_more(entry),
+        let latest = match before.iter().find(is_same_death) {
+            Some(entry) => increment_count(entry),
             None => first()?,
         };
-        let others = before.iter().filter(|entry| !is_again(entry)).copied();
-        Some(encoded(
+        let others = before.iter().filter(|entry| !is_same_death(entry)).copied();
+        Some(encode_values(
             std::iter::once(latest.as_table())
                 .chain(others)
                 .map(Value::Table),
@@ -137,7 +145,7 @@ impl Death<'_> {
     fn entry(
         &self,
         exchange: &[u8],
-        open_keys: &[&[u8]],
+        visible_keys: &[&[u8]],
         properties: &Properties<'_>,
     ) -> Option<TableBuilder> {
         let mut entry = TableBuilder::with_capacity(HEADER_BYTES);
@@ -147,7 +155,7 @@ impl Death<'_> {
                 &Value::LongStr(expiration.as_bytes()),
             );
         }
-        let keys = encoded(open_keys.iter().copied().map(Value::LongStr));
+        let keys = encode_values(visible_keys.iter().copied().map(Value::LongStr));
         entry
             .put_value(b"count", &Value::I64(1))
             .put_value(b"reason", &Value::LongStr(self.reason.name().as_bytes()))
@@ -158,7 +166,7 @@ impl Death<'_> {
         Some(entry)
     }
 
-    fn summarize(&self, names: [&str; 3], exchange: &[u8], headers: &mut TableBuilder) {
+    fn put_summary_headers(&self, names: [&str; 3], exchange: &[u8], headers: &mut TableBuilder) {
         let values = [
             exchange,
             self.queue.as_bytes(),
@@ -170,13 +178,13 @@ impl Death<'_> {
     }
 
     /// The queues that the message has died in since it was last rejected.
-    fn barred(&self, before: &[Table<'_>]) -> Vec<Vec<u8>> {
+    fn cycle_queues(&self, before: &[Table<'_>]) -> Vec<Vec<u8>> {
         let earlier = before
             .iter()
             .map(|entry| (text(*entry, "queue"), text(*entry, "reason")));
         std::iter::once((self.queue.as_bytes(), self.reason.name().as_bytes()))
             .chain(earlier)
-            .take_while(|(_, reason)| *reason != Reason::Rejected.name().as_bytes())
+            .take_while(|(_, reason)| *reason != DeathReason::Rejected.name().as_bytes())
             .map(|(queue, _)| queue.to_vec())
             .collect()
     }
@@ -184,7 +192,7 @@ impl Death<'_> {
 
 /// Where a dead letter came from: its latest death.
 #[derive(Clone, Copy, Debug)]
-pub struct Origin<'a> {
+pub struct DeathOrigin<'a> {
     /// The queue.
     pub queue: &'a [u8],
     /// The reason's name.
@@ -195,21 +203,23 @@ pub struct Origin<'a> {
     pub routing_key: &'a [u8],
 }
 
-impl<'a> Origin<'a> {
+impl<'a> DeathOrigin<'a> {
     /// The origin that a message's headers name, whoever wrote them.
-    pub fn of(headers: Table<'a>) -> Option<Self> {
+    pub fn from_headers(headers: Table<'a>) -> Option<Self> {
         let latest = entries(headers).next()?;
         let origin = Self {
             queue: text(latest, "queue"),
             reason: text(latest, "reason"),
             exchange: text(latest, "exchange"),
-            routing_key: texts(latest, "routing-keys").next().unwrap_or_default(),
+            routing_key: routing_keys(latest, "routing-keys")
+                .next()
+                .unwrap_or_default(),
         };
         (origin.exchange.len() <= usize::from(u8::MAX)).then_some(origin)
     }
 }
 
-fn counted_once_more(entry: &Table<'_>) -> TableBuilder {
+fn increment_count(entry: &Table<'_>) -> TableBuilder {
     let mut counted = TableBuilder::with_capacity(entry.as_bytes().len());
     for (name, mut value) in entry.iter() {
         if let (b"count", Value::I64(count)) = (name.as_bytes(), &mut value) {
@@ -220,14 +230,14 @@ fn counted_once_more(entry: &Table<'_>) -> TableBuilder {
     counted
 }
 
-fn encoded<'a>(elements: impl Iterator<Item = Value<'a>>) -> Vec<u8> {
+fn encode_values<'a>(elements: impl Iterator<Item = Value<'a>>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES);
     elements.for_each(|element| element.encode(&mut bytes));
     bytes
 }
 
 fn entries(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
-    elements(headers, HISTORY).filter_map(|element| {
+    elements(headers, X_DEATH).filter_map(|element| {
         let Value::Table(entry) = element else {
             return None;
         };
@@ -236,9 +246,9 @@ fn entries(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
 }
 
 /// The elements of an array that could be routing keys.
-fn texts<'a>(table: Table<'a>, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
-    let texts = elements(table, name).filter_map(as_text);
-    texts.filter(|text| text.len() <= usize::from(u8::MAX))
+fn routing_keys<'a>(table: Table<'a>, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
+    let strings = elements(table, name).filter_map(as_text);
+    strings.filter(|text| text.len() <= usize::from(u8::MAX))
 }
 
 fn elements<'a>(table: Table<'a>, name: &'static str) -> impl Iterator<Item = Value<'a>> {
@@ -262,13 +272,18 @@ fn as_text(value: Value<'_>) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::headers::presented;
+    use crate::headers::rewrite_for_delivery;
     use crate::testing::{headers_of, plain};
     use warren_protocol::OwnedValue;
 
-    fn die(record: &[u8], queue: &str, reason: Reason, key: Option<&str>) -> Letter {
+    fn die(
+        record: &[u8],
+        queue: &str,
+        reason: DeathReason,
+        key: Option<&str>,
+    ) -> DeadLetterPublish {
         let routing_key = key.map(Vec::from);
-        let to = DeadLetters {
+        let to = DeadLetterTarget {
             exchange: b"dead".into(),
             routing_key,
             strategy: None,
@@ -278,11 +293,11 @@ mod tests {
             reason,
             time_s: 5,
         }
-        .letter(record, &to)
+        .dead_letter(record, &to)
         .unwrap()
     }
 
-    fn history(letter: &Letter) -> Vec<(&[u8], Option<i128>)> {
+    fn history(letter: &DeadLetterPublish) -> Vec<(&[u8], Option<i128>)> {
         let count = |entry: Table<'_>| entry.get("count")?.as_integer();
         entries(headers_of(&letter.record))
             .map(|entry| (text(entry, "queue"), count(entry)))
@@ -290,42 +305,50 @@ mod tests {
     }
 
     #[test]
-    fn deaths_are_counted_by_queue_and_reason_and_a_rejection_opens_the_circle() {
-        let first = die(&plain(1).living(7).record(), "a", Reason::Expired, None);
-        let second = die(&first.record, "b", Reason::Maxlen, None);
-        assert_eq!(second.barred, [b"b", b"a"]);
-        let third = die(&second.record, "c", Reason::Rejected, None);
-        assert!(third.barred.is_empty());
-        let fourth = die(&third.record, "b", Reason::Maxlen, None);
-        assert_eq!(fourth.barred, [b"b"]);
+    fn deaths_are_counted_per_queue_and_reason_and_rejection_breaks_cycle() {
+        let first = die(
+            &plain(1).with_ttl(7).record(),
+            "a",
+            DeathReason::Expired,
+            None,
+        );
+        let second = die(&first.record, "b", DeathReason::Maxlen, None);
+        assert_eq!(second.excluded_queues, [b"b", b"a"]);
+        let third = die(&second.record, "c", DeathReason::Rejected, None);
+        assert!(third.excluded_queues.is_empty());
+        let fourth = die(&third.record, "b", DeathReason::Maxlen, None);
+        assert_eq!(fourth.excluded_queues, [b"b"]);
         assert_eq!(
             history(&fourth),
             [(&b"b"[..], Some(2)), (b"c", Some(1)), (b"a", Some(1))]
         );
         let headers = headers_of(&fourth.record);
         assert_eq!(
-            FIRST.map(|name| text(headers, name)),
+            FIRST_DEATH_HEADERS.map(|name| text(headers, name)),
             [&b"x"[..], b"a", b"expired"]
         );
         assert_eq!(
-            LAST.map(|name| text(headers, name)),
+            LAST_DEATH_HEADERS.map(|name| text(headers, name)),
             [&b"dead"[..], b"b", b"maxlen"]
         );
         assert_eq!(
             text(entries(headers).last().unwrap(), "original-expiration"),
             b"7"
         );
-        assert_eq!(warren_model::head::Head::of(&first.record).ttl_ms, None);
+        assert_eq!(
+            warren_model::head::RecordMetadata::of(&first.record).ttl_ms,
+            None
+        );
     }
 
     #[test]
-    fn a_history_that_a_client_sends_is_replaced() {
+    fn client_supplied_x_death_is_replaced() {
         let mut draft = plain(1);
-        draft.headers =
-            headers_of(&die(&draft.record(), "a", Reason::Expired, None).record).to_owned_table();
-        let letter = die(&draft.record(), "b", Reason::Expired, None);
+        draft.headers = headers_of(&die(&draft.record(), "a", DeathReason::Expired, None).record)
+            .to_owned_table();
+        let letter = die(&draft.record(), "b", DeathReason::Expired, None);
         assert_eq!(
-            (history(&letter), letter.barred.len()),
+            (history(&letter), letter.excluded_queues.len()),
             (vec![(&b"b"[..], Some(1))], 1)
         );
         assert_eq!(
@@ -335,23 +358,24 @@ mod tests {
     }
 
     #[test]
-    fn blind_copies_are_routed_by_and_never_shown() {
+    fn bcc_keys_are_routed_but_never_delivered() {
         let keys = |key: &str| vec![OwnedValue::from(key)];
         let record = plain(1)
-            .with("CC", keys("c"))
-            .with("BCC", keys("secret"))
+            .with_header("CC", keys("c"))
+            .with_header("BCC", keys("secret"))
             .record();
         let (by_own, by_new) = (
-            die(&record, "a", Reason::Expired, None),
-            die(&record, "a", Reason::Expired, Some("n")),
+            die(&record, "a", DeathReason::Expired, None),
+            die(&record, "a", DeathReason::Expired, Some("n")),
         );
         assert_eq!(by_own.keys, [&b"k"[..], b"c", b"secret"]);
         assert_eq!(by_new.keys, [b"n"]);
-        let again = |letter: &Letter| die(&letter.record, "b", Reason::Rejected, None);
+        let again =
+            |letter: &DeadLetterPublish| die(&letter.record, "b", DeathReason::Rejected, None);
         assert_eq!(again(&by_own).keys, by_own.keys);
         assert_eq!(again(&again(&by_new)).keys, [b"n"]);
         for record in [record, by_own.record, by_new.record] {
-            let shown = presented(&record, None).unwrap_or(record.into());
+            let shown = rewrite_for_delivery(&record, None).unwrap_or(record.into());
             assert!(!shown.windows(6).any(|part| part == b"secret"));
         }
     }

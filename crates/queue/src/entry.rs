@@ -30,12 +30,12 @@
 //! ```
 //! Numbers are little endian. A message is written once, however many queues of the shard it goes to, and stays where it is: a queue's index names the
 //! entry, the run's first item and the block.
-//! Invariant: [`Reader`] checks every length, so that a damaged entry is an error and never a panic.
+//! Invariant: [`EntryReader`] checks every length, so that a damaged entry is an error and never a panic.
 
-use crate::cause::Cause;
-use crate::codec::{Read, put_consumer, put_session, put_u32, put_u64};
-use crate::mark::Mark;
-use crate::refusals::Refused;
+use crate::cause::ChangeCause;
+use crate::codec::{ByteReader, put_consumer, put_session, put_u32, put_u64};
+use crate::mark::DeliveryState;
+use crate::refusals::RefusedItems;
 use bytes::Bytes;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 
@@ -49,21 +49,21 @@ const GONE: u8 = 5;
 const ENDED: u8 = 6;
 const DELIVERED_TO: u8 = 7;
 const TIME: u8 = 8;
-const MARKED: u8 = 9;
+const STATE_SET: u8 = 9;
 const REFUSED: u8 = 10;
 const PAUSED: u8 = 11;
 const ACTIVE: u8 = 12;
 const CAUSE: u8 = 13;
 const UNUSED: u8 = 14;
 /// Bytes of a batch's head behind its kind.
-const HEAD: usize = 24 + 8 + 4 * 4;
-const RUN: usize = 12;
-const ITEM: usize = 8;
-const SPAN: usize = 20;
+const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
+const RUN_BYTES: usize = 12;
+const ITEM_BYTES: usize = 8;
+const SPAN_BYTES: usize = 20;
 
 /// Neighbouring messages of one queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Span {
+pub struct MessageSpan {
     /// The queue.
     pub queue: QueueId,
     /// Position of the first one.
@@ -74,7 +74,7 @@ pub struct Span {
 
 /// Where a run of messages lies in its entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Run {
+pub struct MessageRun {
     /// Their queue.
     pub queue: QueueId,
     /// How many.
@@ -87,40 +87,40 @@ pub struct Run {
 
 /// One change of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Op<'a> {
+pub enum EntryOp<'a> {
     /// A session's publishes and settlements.
-    Batch(Batch<'a>),
+    Batch(EntryBatch<'a>),
     /// Messages are gone for good.
-    Removed(Span),
+    Removed(MessageSpan),
     /// A message was delivered and put back.
     Returned(QueueId, u64),
     /// The queue was deleted.
     Dropped(QueueId),
     /// The session publishes no more.
-    Gone(SessionId),
+    SessionEnded(SessionId),
     /// Sessions of these incarnations publish no more.
-    Ended(NodeId, Incarnation),
+    IncarnationEnded(NodeId, Incarnation),
     /// Messages before this position may have been delivered.
     DeliveredTo(QueueId, u64),
     /// The batches behind this arrived at that time.
     Time(u64),
     /// Messages get a mark.
-    Marked(Span, Mark),
+    StateSet(MessageSpan, DeliveryState),
     /// Full queues refused items of a session's next batch.
-    Refused(SessionId, Refused),
+    Refused(SessionId, RefusedItems),
     /// An operator pauses a queue, or lets it go on.
     Paused(QueueId, bool),
     /// A queue has another single active consumer.
     Active(QueueId, ConsumerId),
     /// The removals and marks behind this have that cause.
-    Cause(Cause),
+    Cause(ChangeCause),
     /// A queue has been unused for so many milliseconds.
     Unused(QueueId, u64),
 }
 
 /// A batch as it lies in its entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Batch<'a> {
+pub struct EntryBatch<'a> {
     /// The session that published.
     pub session: SessionId,
     /// Counts the session's batches for this shard, from 1 on.
@@ -131,15 +131,15 @@ pub struct Batch<'a> {
     block_at: u32,
 }
 
-impl Batch<'_> {
+impl EntryBatch<'_> {
     /// The runs, in order of arrival.
-    pub fn runs(&self) -> impl Iterator<Item = Run> + '_ {
+    pub fn runs(&self) -> impl Iterator<Item = MessageRun> + '_ {
         let (mut items_at, block_at) = (self.items_at, self.block_at);
-        self.runs.chunks_exact(RUN).map(move |run| {
+        self.runs.chunks_exact(RUN_BYTES).map(move |run| {
             let count = u32_at(run, 8);
             let at = items_at;
-            items_at += count * ITEM as u32;
-            Run {
+            items_at += count * ITEM_BYTES as u32;
+            MessageRun {
                 queue: QueueId(u64_at(run, 0)),
                 count,
                 items_at: at,
@@ -149,13 +149,13 @@ impl Batch<'_> {
     }
 
     /// The spans of removed messages.
-    pub fn removals(&self) -> impl Iterator<Item = Span> + '_ {
-        self.removals.chunks_exact(SPAN).map(span_of)
+    pub fn removals(&self) -> impl Iterator<Item = MessageSpan> + '_ {
+        self.removals.chunks_exact(SPAN_BYTES).map(span_of)
     }
 }
 
-fn span_of(bytes: &[u8]) -> Span {
-    Span {
+fn span_of(bytes: &[u8]) -> MessageSpan {
+    MessageSpan {
         queue: QueueId(u64_at(bytes, 0)),
         position: u64_at(bytes, 8),
         count: u32_at(bytes, 16),
@@ -165,22 +165,22 @@ fn span_of(bytes: &[u8]) -> Span {
 /// An entry that is not one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("malformed entry of a shard's log at byte {at}")]
-pub struct BadEntry {
+pub struct MalformedEntry {
     /// Where it stops making sense.
     pub at: usize,
 }
 
 /// Gathers operations for one entry.
 #[derive(Debug, Default)]
-pub struct Builder {
+pub struct EntryBuilder {
     bytes: Vec<u8>,
     /// The time that the entry has said last.
     time_ms: u64,
     /// And the cause.
-    cause: Option<Cause>,
+    cause: Option<ChangeCause>,
 }
 
-impl Builder {
+impl EntryBuilder {
     /// Whether nothing has been gathered.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
@@ -205,7 +205,7 @@ impl Builder {
         session: SessionId,
         number: u64,
         items: impl Iterator<Item = (QueueId, u32, u32)> + Clone,
-        removals: &[Span],
+        removals: &[MessageSpan],
         block: &[u8],
     ) {
         let bytes = self.op(BATCH);
@@ -213,32 +213,32 @@ impl Builder {
         put_u64(bytes, number);
         let head = bytes.len();
         bytes.extend_from_slice(&[0; 16]);
-        let (mut runs, mut count, mut of) = (0u32, 0u32, None);
+        let (mut runs, mut count, mut current_queue) = (0u32, 0u32, None);
         for (queue, _, _) in items.clone() {
-            if of != Some(queue) {
-                if of.is_some() {
+            if current_queue != Some(queue) {
+                if current_queue.is_some() {
                     put_u32(bytes, count);
                 }
                 put_u64(bytes, queue.0);
-                (of, count, runs) = (Some(queue), 0, runs + 1);
+                (current_queue, count, runs) = (Some(queue), 0, runs + 1);
             }
             count += 1;
         }
-        if of.is_some() {
+        if current_queue.is_some() {
             put_u32(bytes, count);
         }
-        let mut all = 0u32;
+        let mut item_count = 0u32;
         for (_, offset, len) in items {
             put_u32(bytes, offset);
             put_u32(bytes, len);
-            all += 1;
+            item_count += 1;
         }
         for span in removals {
             put_span(bytes, span);
         }
         // A batch without items has no use for a block.
-        let block = if all == 0 { &[][..] } else { block };
-        for (i, n) in [runs, all, removals.len() as u32, block.len() as u32]
+        let block = if item_count == 0 { &[][..] } else { block };
+        for (i, n) in [runs, item_count, removals.len() as u32, block.len() as u32]
             .into_iter()
             .enumerate()
         {
@@ -248,7 +248,7 @@ impl Builder {
     }
 
     /// Messages are gone for good.
-    pub fn removed(&mut self, span: &Span) {
+    pub fn removed(&mut self, span: &MessageSpan) {
         put_span(self.op(REMOVED), span);
     }
 
@@ -265,12 +265,12 @@ impl Builder {
     }
 
     /// A session publishes no more.
-    pub fn gone(&mut self, session: SessionId) {
+    pub fn session_ended(&mut self, session: SessionId) {
         put_session(self.op(GONE), session);
     }
 
     /// Sessions of a node's incarnations up to this one publish no more.
-    pub fn ended(&mut self, node: NodeId, incarnation: Incarnation) {
+    pub fn incarnation_ended(&mut self, node: NodeId, incarnation: Incarnation) {
         let bytes = self.op(ENDED);
         put_u64(bytes, node.0);
         put_u64(bytes, incarnation.0);
@@ -291,14 +291,14 @@ impl Builder {
     }
 
     /// Messages get a mark.
-    pub fn marked(&mut self, span: &Span, mark: &Mark) {
-        let bytes = self.op(MARKED);
+    pub fn set_state(&mut self, span: &MessageSpan, state: &DeliveryState) {
+        let bytes = self.op(STATE_SET);
         put_span(bytes, span);
-        mark.encode(bytes);
+        state.encode(bytes);
     }
 
     /// Full queues refused items of a session's next batch.
-    pub fn refused(&mut self, session: SessionId, refused: &Refused) {
+    pub fn refused(&mut self, session: SessionId, refused: &RefusedItems) {
         let bytes = self.op(REFUSED);
         put_session(bytes, session);
         refused.encode(bytes);
@@ -319,7 +319,7 @@ impl Builder {
     }
 
     /// The removals and marks that follow have this cause.
-    pub fn cause(&mut self, cause: Cause) {
+    pub fn cause(&mut self, cause: ChangeCause) {
         if self.cause.replace(cause) != Some(cause) {
             self.op(CAUSE).push(cause as u8);
         }
@@ -338,7 +338,7 @@ impl Builder {
     }
 }
 
-fn put_span(bytes: &mut Vec<u8>, span: &Span) {
+fn put_span(bytes: &mut Vec<u8>, span: &MessageSpan) {
     put_u64(bytes, span.queue.0);
     put_u64(bytes, span.position);
     put_u32(bytes, span.count);
@@ -368,60 +368,60 @@ fn session_at(bytes: &[u8], at: usize) -> SessionId {
 
 /// Reads an entry's operations in order. An empty entry has none.
 #[derive(Debug)]
-pub struct Reader<'a> {
+pub struct EntryReader<'a> {
     entry: &'a [u8],
     at: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> EntryReader<'a> {
     /// Reads from the start.
     pub fn new(entry: &'a [u8]) -> Self {
         Self { entry, at: 0 }
     }
 
-    fn take(&mut self, len: usize) -> Result<&'a [u8], BadEntry> {
-        let bad = BadEntry { at: self.at };
+    fn take(&mut self, len: usize) -> Result<&'a [u8], MalformedEntry> {
+        let bad = MalformedEntry { at: self.at };
         let end = self.at.checked_add(len).ok_or(bad)?;
         let taken = self.entry.get(self.at..end).ok_or(bad)?;
         self.at = end;
         Ok(taken)
     }
 
-    fn table(&mut self, count: u32, each: usize) -> Result<&'a [u8], BadEntry> {
-        let bad = BadEntry { at: self.at };
+    fn table(&mut self, count: u32, each: usize) -> Result<&'a [u8], MalformedEntry> {
+        let bad = MalformedEntry { at: self.at };
         self.take((count as usize).checked_mul(each).ok_or(bad)?)
     }
 
-    fn next_op(&mut self) -> Result<Op<'a>, BadEntry> {
+    fn next_op(&mut self) -> Result<EntryOp<'a>, MalformedEntry> {
         if self.at == 0 && self.take(1)? != [VERSION] {
-            return Err(BadEntry { at: 0 });
+            return Err(MalformedEntry { at: 0 });
         }
         let at = self.at;
-        let bad = BadEntry { at };
+        let bad = MalformedEntry { at };
         Ok(match self.take(1)? {
             [BATCH] => {
-                let head = self.take(HEAD)?;
+                let head = self.take(BATCH_HEADER_BYTES)?;
                 let [runs, items, removals, block] = [32, 36, 40, 44].map(|i| u32_at(head, i));
-                let runs = self.table(runs, RUN)?;
+                let runs = self.table(runs, RUN_BYTES)?;
                 let counted: u64 = runs
-                    .chunks_exact(RUN)
+                    .chunks_exact(RUN_BYTES)
                     .map(|run| u64::from(u32_at(run, 8)))
                     .sum();
                 if counted != u64::from(items) {
                     return Err(bad);
                 }
                 let items_at = u32::try_from(self.at).map_err(|_| bad)?;
-                let items = self.table(items, ITEM)?;
-                let removals = self.table(removals, SPAN)?;
+                let items = self.table(items, ITEM_BYTES)?;
+                let removals = self.table(removals, SPAN_BYTES)?;
                 let block_at = u32::try_from(self.at).map_err(|_| bad)?;
                 self.take(block as usize)?;
                 let inside = |item: &[u8]| {
                     u64::from(u32_at(item, 0)) + u64::from(u32_at(item, 4)) <= u64::from(block)
                 };
-                if !items.chunks_exact(ITEM).all(inside) {
+                if !items.chunks_exact(ITEM_BYTES).all(inside) {
                     return Err(bad);
                 }
-                Op::Batch(Batch {
+                EntryOp::Batch(EntryBatch {
                     session: session_at(head, 0),
                     number: u64_at(head, 24),
                     runs,
@@ -430,42 +430,64 @@ impl<'a> Reader<'a> {
                     block_at,
                 })
             }
-            [REMOVED] => Op::Removed(span_of(self.take(SPAN)?)),
+            [REMOVED] => EntryOp::Removed(span_of(self.take(SPAN_BYTES)?)),
             [RETURNED] => {
                 let op = self.take(16)?;
-                Op::Returned(QueueId(u64_at(op, 0)), u64_at(op, 8))
+                EntryOp::Returned(QueueId(u64_at(op, 0)), u64_at(op, 8))
             }
-            [DROPPED] => Op::Dropped(QueueId(u64_at(self.take(8)?, 0))),
-            [GONE] => Op::Gone(session_at(self.take(24)?, 0)),
+            [DROPPED] => EntryOp::Dropped(QueueId(u64_at(self.take(8)?, 0))),
+            [GONE] => EntryOp::SessionEnded(session_at(self.take(24)?, 0)),
             [ENDED] => {
                 let op = self.take(16)?;
-                Op::Ended(NodeId(u64_at(op, 0)), Incarnation(u64_at(op, 8)))
+                EntryOp::IncarnationEnded(NodeId(u64_at(op, 0)), Incarnation(u64_at(op, 8)))
             }
             [DELIVERED_TO] => {
                 let op = self.take(16)?;
-                Op::DeliveredTo(QueueId(u64_at(op, 0)), u64_at(op, 8))
+                EntryOp::DeliveredTo(QueueId(u64_at(op, 0)), u64_at(op, 8))
             }
-            [TIME] => Op::Time(self.read(Read::u64)?),
-            [MARKED] => Op::Marked(span_of(self.take(SPAN)?), self.read(Mark::decode)?),
-            [REFUSED] => Op::Refused(self.read(Read::session)?, self.read(Refused::decode)?),
-            [PAUSED] => Op::Paused(QueueId(self.read(Read::u64)?), self.read(Read::flag)?),
-            [ACTIVE] => Op::Active(QueueId(self.read(Read::u64)?), self.read(Read::consumer)?),
-            [CAUSE] => Op::Cause(*Cause::ALL.get(usize::from(self.take(1)?[0])).ok_or(bad)?),
-            [UNUSED] => Op::Unused(QueueId(self.read(Read::u64)?), self.read(Read::u64)?),
+            [TIME] => EntryOp::Time(self.read(ByteReader::u64)?),
+            [STATE_SET] => EntryOp::StateSet(
+                span_of(self.take(SPAN_BYTES)?),
+                self.read(DeliveryState::decode)?,
+            ),
+            [REFUSED] => EntryOp::Refused(
+                self.read(ByteReader::session)?,
+                self.read(RefusedItems::decode)?,
+            ),
+            [PAUSED] => EntryOp::Paused(
+                QueueId(self.read(ByteReader::u64)?),
+                self.read(ByteReader::flag)?,
+            ),
+            [ACTIVE] => EntryOp::Active(
+                QueueId(self.read(ByteReader::u64)?),
+                self.read(ByteReader::consumer)?,
+            ),
+            [CAUSE] => EntryOp::Cause(
+                *ChangeCause::ALL
+                    .get(usize::from(self.take(1)?[0]))
+                    .ok_or(bad)?,
+            ),
+            [UNUSED] => EntryOp::Unused(
+                QueueId(self.read(ByteReader::u64)?),
+                self.read(ByteReader::u64)?,
+            ),
             _ => return Err(bad),
         })
     }
 
-    fn read<T>(&mut self, part: impl FnOnce(&mut Read<'a>) -> Option<T>) -> Result<T, BadEntry> {
-        let mut read = Read(&self.entry[self.at..]);
-        let part = part(&mut read).ok_or(BadEntry { at: self.at })?;
+    fn read<T>(
+        &mut self,
+        part: impl FnOnce(&mut ByteReader<'a>) -> Option<T>,
+    ) -> Result<T, MalformedEntry> {
+        let mut read = ByteReader(&self.entry[self.at..]);
+        let part = part(&mut read).ok_or(MalformedEntry { at: self.at })?;
         self.at = self.entry.len() - read.0.len();
         Ok(part)
     }
 }
 
-impl<'a> Iterator for Reader<'a> {
-    type Item = Result<Op<'a>, BadEntry>;
+impl<'a> Iterator for EntryReader<'a> {
+    type Item = Result<EntryOp<'a>, MalformedEntry>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.at >= self.entry.len() {
@@ -482,8 +504,8 @@ impl<'a> Iterator for Reader<'a> {
 /// Offset and length, in the entry, of the record of the `n`th message of a run. None if the entry is too short for it.
 #[inline]
 pub fn record_at(entry: &[u8], items_at: u32, block_at: u32, n: u32) -> Option<(u32, u32)> {
-    let at = items_at as usize + n as usize * ITEM;
-    let item = entry.get(at..at + ITEM)?;
+    let at = items_at as usize + n as usize * ITEM_BYTES;
+    let item = entry.get(at..at + ITEM_BYTES)?;
     let (offset, len) = (u32_at(item, 0), u32_at(item, 4));
     let start = block_at.checked_add(offset)?;
     let end = start.checked_add(len)?;
@@ -503,43 +525,45 @@ mod tests {
     }
 
     fn sample() -> Bytes {
-        let mut b = Builder::default();
+        let mut b = EntryBuilder::default();
         let (a, c) = (QueueId(7), QueueId(9));
         b.batch(
             session(1),
             5,
             [(a, 0, 3), (a, 3, 2), (c, 0, 3)].into_iter(),
-            &[Span {
+            &[MessageSpan {
                 queue: c,
                 position: 11,
                 count: 4,
             }],
             b"helloworld",
         );
-        b.removed(&Span {
+        b.removed(&MessageSpan {
             queue: a,
             position: 1,
             count: 2,
         });
         b.returned(a, 8);
         b.dropped(c);
-        b.gone(session(4));
-        b.ended(NodeId(8), Incarnation(6));
+        b.session_ended(session(4));
+        b.incarnation_ended(NodeId(8), Incarnation(6));
         b.delivered_to(a, u64::MAX);
         b.take()
     }
 
     #[test]
-    fn operations_read_back_in_order() {
+    fn operations_round_trip_in_order() {
         let entry = sample();
-        let ops: Vec<_> = Reader::new(&entry).collect::<Result<_, _>>().unwrap();
-        let Op::Batch(batch) = &ops[0] else { panic!() };
+        let ops: Vec<_> = EntryReader::new(&entry).collect::<Result<_, _>>().unwrap();
+        let EntryOp::Batch(batch) = &ops[0] else {
+            panic!()
+        };
         assert_eq!((batch.session, batch.number), (session(1), 5));
         let runs: Vec<_> = batch.runs().collect();
         assert_eq!(runs.len(), 2);
         assert_eq!((runs[0].queue, runs[0].count), (QueueId(7), 2));
         assert_eq!((runs[1].queue, runs[1].count), (QueueId(9), 1));
-        let text = |run: &Run, n| {
+        let text = |run: &MessageRun, n| {
             let (start, len) = record_at(&entry, run.items_at, run.block_at, n).unwrap();
             &entry[start as usize..(start + len) as usize]
         };
@@ -551,35 +575,35 @@ mod tests {
         assert_eq!(
             ops[1..],
             [
-                Op::Removed(Span {
+                EntryOp::Removed(MessageSpan {
                     queue: QueueId(7),
                     position: 1,
                     count: 2
                 }),
-                Op::Returned(QueueId(7), 8),
-                Op::Dropped(QueueId(9)),
-                Op::Gone(session(4)),
-                Op::Ended(NodeId(8), Incarnation(6)),
-                Op::DeliveredTo(QueueId(7), u64::MAX),
+                EntryOp::Returned(QueueId(7), 8),
+                EntryOp::Dropped(QueueId(9)),
+                EntryOp::SessionEnded(session(4)),
+                EntryOp::IncarnationEnded(NodeId(8), Incarnation(6)),
+                EntryOp::DeliveredTo(QueueId(7), u64::MAX),
             ]
         );
-        assert_eq!(Reader::new(&[]).count(), 0);
+        assert_eq!(EntryReader::new(&[]).count(), 0);
     }
 
     #[test]
-    fn cuts_and_flips_are_errors_or_other_operations_and_never_a_panic() {
+    fn truncated_or_corrupt_entry_never_panics() {
         let entry = sample();
         for end in 1..entry.len() {
-            let whole = Reader::new(&entry[..end]).all(|op| op.is_ok());
-            let ops = Reader::new(&entry[..end]).count();
+            let whole = EntryReader::new(&entry[..end]).all(|op| op.is_ok());
+            let ops = EntryReader::new(&entry[..end]).count();
             assert!(!whole || ops < 7, "cut at {end}");
         }
         for at in 0..entry.len() {
             for bit in 0..8 {
                 let mut bad = entry.to_vec();
                 bad[at] ^= 1 << bit;
-                for op in Reader::new(&bad).flatten() {
-                    if let Op::Batch(batch) = op {
+                for op in EntryReader::new(&bad).flatten() {
+                    if let EntryOp::Batch(batch) = op {
                         for run in batch.runs() {
                             for n in 0..run.count {
                                 assert!(record_at(&bad, run.items_at, run.block_at, n).is_some());

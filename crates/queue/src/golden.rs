@@ -2,18 +2,18 @@
 //! changes. `golden.txt` has one line for each; a new form gets a new line.
 
 use crate::calls::*;
-use crate::cause::Cause;
-use crate::entry::{Builder, Span};
-use crate::index::Index;
-use crate::mark::{Mark, Reason, State};
-use crate::refusals::Refused;
-use crate::shard::Shard;
-use crate::testing::{Draft, plain};
+use crate::cause::ChangeCause;
+use crate::entry::{EntryBuilder, MessageSpan};
+use crate::index::QueueIndex;
+use crate::mark::{DeathReason, DeliveryPhase, DeliveryState};
+use crate::refusals::RefusedItems;
+use crate::shard::ShardState;
+use crate::testing::{TestMessage, plain};
 use bytes::Bytes;
 use rkyv::rancor::Error;
 use warren_model::{
-    ConsumerId, Incarnation, Level, NodeId, QueueId, SessionId, Settlement, ShardId, Subscription,
-    Terms,
+    ConsumerId, ConsumerOptions, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, Settlement,
+    ShardId, Subscription,
 };
 
 const QUEUE: QueueId = QueueId(7);
@@ -23,24 +23,24 @@ const SESSION: SessionId = SessionId {
     number: 3,
 };
 
-fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
-    let draft = Draft {
+fn stored_formats() -> Vec<(&'static str, Vec<u8>)> {
+    let draft = TestMessage {
         priority: Some(4),
-        ..plain(1).living(9).with("x-delay", 5)
+        ..plain(1).with_ttl(9).with_header("x-delay", 5)
     };
     let record = draft.record();
     let items = [(QUEUE, 0, record.len() as u32); 3].into_iter();
-    let span = |position| Span {
+    let span = |position| MessageSpan {
         queue: QUEUE,
         position,
         count: 1,
     };
-    let (mut entry, mut shard) = (Builder::default(), Shard::default());
+    let (mut entry, mut shard) = (EntryBuilder::default(), ShardState::default());
     let mut apply = |entry: Bytes| {
         shard.apply(1, &entry, &mut |_| ()).unwrap();
         (
             entry.to_vec(),
-            shard.queue(QUEUE).unwrap().encode(Level(4)),
+            shard.queue(QUEUE).unwrap().encode(FeatureLevel(4)),
             shard.refusals().encode(),
         )
     };
@@ -50,12 +50,12 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
     entry.delivered_to(QUEUE, 4);
     let (first_entry, first_index, _) = apply(entry.take());
     entry.time(1000);
-    entry.refused(SESSION, &Refused::new(2, &[3, 4]));
+    entry.refused(SESSION, &RefusedItems::new(2, &[3, 4]));
     entry.batch(SESSION, 2, items, &[], &record);
-    entry.marked(
+    entry.set_state(
         &span(3),
-        &Mark {
-            state: State::Parked(Reason::Maxlen),
+        &DeliveryState {
+            phase: DeliveryPhase::Parked(DeathReason::Maxlen),
             at: 5,
             returns: 2,
             failures: 1,
@@ -70,16 +70,18 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
         },
     );
     let (third_entry, third_index, refusals) = apply(entry.take());
-    for cause in Cause::ALL {
+    for cause in ChangeCause::ALL {
         entry.cause(cause);
     }
-    entry.removed(&Span {
+    entry.removed(&MessageSpan {
         count: 4,
         ..span(3)
     });
     entry.unused(QUEUE, 9);
     let (fourth_entry, fourth_index, _) = apply(entry.take());
-    let fifth_index = Index::decode(&third_index).unwrap().encode(Level(5));
+    let fifth_index = QueueIndex::decode(&third_index)
+        .unwrap()
+        .encode(FeatureLevel(5));
     vec![
         ("entry-1", first_entry),
         ("index-1", first_index),
@@ -87,42 +89,42 @@ fn stored_forms() -> Vec<(&'static str, Vec<u8>)> {
         ("index-3", third_index),
         ("refusals-3", refusals),
         ("stored-3", crate::stored::value(record.into(), 1000).into()),
-        ("record-4", draft.long_record()),
+        ("record-4", draft.extended_record()),
         ("entry-4", fourth_entry),
         ("index-4", fourth_index),
         ("index-5", fifth_index),
     ]
 }
 
-fn to_owner(call: ToOwner) -> Vec<u8> {
-    rkyv::to_bytes::<Error>(&call).unwrap().to_vec()
+fn to_leader(message: ToQueueLeader) -> Vec<u8> {
+    rkyv::to_bytes::<Error>(&message).unwrap().to_vec()
 }
 
 fn to_session(event: ToSession) -> Vec<u8> {
     rkyv::to_bytes::<Error>(&event).unwrap().to_vec()
 }
 
-fn ask(ask: Ask) -> Vec<u8> {
-    to_owner(ToOwner::Ask(Question {
+fn request(ask: QueueRequestKind) -> Vec<u8> {
+    to_leader(ToQueueLeader::Request(QueueRequest {
         session: SESSION,
         id: 5,
         queue: QUEUE,
-        ask,
+        kind: ask,
     }))
 }
 
-fn calls() -> Vec<(&'static str, Vec<u8>)> {
+fn wire_messages() -> Vec<(&'static str, Vec<u8>)> {
     let (session, queue, consumer) = (SESSION, QUEUE, 4);
     let batch = ShardBatch {
         shard: ShardId(6),
         session,
         number: 5,
-        items: vec![Item {
+        items: vec![PublishItem {
             queue,
             offset: 8,
             len: 9,
         }],
-        settled: vec![Settled {
+        settled: vec![SettlementItem {
             queue,
             consumer,
             position: 10,
@@ -134,7 +136,7 @@ fn calls() -> Vec<(&'static str, Vec<u8>)> {
         no_ack: true,
         exclusive: false,
         prefetch: 8,
-        by_leave: true,
+        needs_permits: true,
     });
     let items = vec![DeliveryItem {
         position: 10,
@@ -144,7 +146,7 @@ fn calls() -> Vec<(&'static str, Vec<u8>)> {
         len: 9,
         redelivered: true,
     }];
-    let answer = Answer::Got {
+    let response = QueueResponse::GetOk {
         remaining: 6,
         deliveries: Deliveries {
             term: 2,
@@ -152,30 +154,33 @@ fn calls() -> Vec<(&'static str, Vec<u8>)> {
             blocks: Vec::new(),
         },
     };
-    let terms = Terms {
+    let options = ConsumerOptions {
         priority: -1,
         timeout_ms: Some(9),
         no_ack: true,
     };
-    let remove = Operation::Remove {
-        shelf: Shelf::Parked,
+    let remove = QueueOperation::Remove {
+        set: MessageSet::Parked,
         positions: vec![10],
     };
     vec![
-        ("batch-1", to_owner(ToOwner::Shard(batch))),
+        ("batch-1", to_leader(ToQueueLeader::Shard(batch))),
         (
             "reattach-1",
-            ask(Ask::Reattach {
+            request(QueueRequestKind::Reattach {
                 consumer,
                 subscription,
-                holds: vec![10],
+                unacked: vec![10],
             }),
         ),
-        ("fence-1", ask(Ask::Fence)),
-        ("got-1", to_session(ToSession::Answer { id: 5, answer })),
+        ("fence-1", request(QueueRequestKind::Fence)),
+        ("got-1", to_session(ToSession::Response { id: 5, response })),
         ("cancelled-1", to_session(ToSession::Cancelled { consumer })),
-        ("terms-3", ask(Ask::Terms { consumer, terms })),
-        ("remove-3", ask(Ask::Operate(remove.into()))),
+        (
+            "terms-3",
+            request(QueueRequestKind::ConsumerOptions { consumer, options }),
+        ),
+        ("remove-3", request(QueueRequestKind::Admin(remove.into()))),
         (
             "timed-out-3",
             to_session(ToSession::TimedOut {
@@ -186,11 +191,11 @@ fn calls() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "ages-4",
-            ask(Ask::Ages {
+            request(QueueRequestKind::UnackedAges {
                 consumer,
-                ages: vec![Age {
+                ages: vec![UnackedAge {
                     position: 10,
-                    held_ms: 9,
+                    unacked_ms: 9,
                 }],
             }),
         ),
@@ -198,35 +203,35 @@ fn calls() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// The other variants of calls and events, as short as they can be made.
-fn further_calls() -> Vec<(&'static str, Vec<u8>)> {
+fn remaining_wire_messages() -> Vec<(&'static str, Vec<u8>)> {
     let (session, queue, consumer) = (SESSION, QUEUE, 4);
     let to_consumer = |call| {
         let consumer = ConsumerId { session, number: 4 };
-        to_owner(ToOwner::Consumer(ConsumerCall {
+        to_leader(ToQueueLeader::Consumer(ConsumerControl {
             consumer,
             queue,
-            call,
+            action: call,
         }))
     };
-    let operate = |operation: Operation| ask(Ask::Operate(operation.into()));
-    let answer = |answer| to_session(ToSession::Answer { id: 5, answer });
-    let publish = Batch {
+    let operate = |operation: QueueOperation| request(QueueRequestKind::Admin(operation.into()));
+    let response = |response| to_session(ToSession::Response { id: 5, response });
+    let publish = PublishBatch {
         session,
         number: 5,
-        items: vec![Item {
+        items: vec![PublishItem {
             queue,
             offset: 8,
             len: 9,
         }],
         block: Bytes::new(),
     };
-    let settled = |settlement| Settled {
+    let settled = |settlement| SettlementItem {
         queue,
         consumer,
         position: 10,
         settlement,
     };
-    let settle = Settlements {
+    let settle = SettlementBatch {
         session,
         items: vec![settled(Settlement::Accept), settled(Settlement::Requeue)],
     };
@@ -234,7 +239,7 @@ fn further_calls() -> Vec<(&'static str, Vec<u8>)> {
         no_ack: false,
         exclusive: true,
         prefetch: 8,
-        by_leave: false,
+        needs_permits: false,
     };
     let delivery = DeliveryItem {
         position: 10,
@@ -249,47 +254,53 @@ fn further_calls() -> Vec<(&'static str, Vec<u8>)> {
         items: vec![delivery],
         blocks: Vec::new(),
     };
-    let cursor = Cursor {
+    let cursor = BrowseCursor {
         rank: -1,
         due_ms: 9,
         position: 10,
     };
-    let found = Found {
+    let browsed = BrowsedMessage {
         cursor,
         redelivered: true,
         age_ms: 8,
-        reason: Some(Reason::Expired),
+        reason: Some(DeathReason::Expired),
         record: vec![6],
     };
     vec![
-        ("publish-1", to_owner(ToOwner::Publish(publish))),
-        ("settle-1", to_owner(ToOwner::Settle(settle))),
-        ("session-gone-1", to_owner(ToOwner::SessionGone(session))),
-        ("credit-1", to_consumer(Call::Credit(8))),
-        ("grant-1", to_consumer(Call::Grant(8))),
-        ("by-leave-1", to_consumer(Call::ByLeave(true))),
-        ("release-1", to_consumer(Call::Release)),
-        ("count-1", ask(Ask::Count)),
+        ("publish-1", to_leader(ToQueueLeader::Publish(publish))),
+        ("settle-1", to_leader(ToQueueLeader::Settle(settle))),
+        (
+            "session-gone-1",
+            to_leader(ToQueueLeader::SessionGone(session)),
+        ),
+        ("credit-1", to_consumer(ControlAction::Credit(8))),
+        ("grant-1", to_consumer(ControlAction::GrantPermits(8))),
+        (
+            "by-leave-1",
+            to_consumer(ControlAction::SetNeedsPermits(true)),
+        ),
+        ("release-1", to_consumer(ControlAction::Release)),
+        ("count-1", request(QueueRequestKind::Count)),
         (
             "consume-1",
-            ask(Ask::Consume {
+            request(QueueRequestKind::Consume {
                 consumer,
                 subscription,
                 tag: vec![6],
             }),
         ),
-        ("cancel-1", ask(Ask::Cancel { consumer })),
+        ("cancel-1", request(QueueRequestKind::Cancel { consumer })),
         (
             "get-1",
-            ask(Ask::Get {
+            request(QueueRequestKind::Get {
                 consumer,
                 no_ack: true,
             }),
         ),
-        ("purge-1", ask(Ask::Purge)),
+        ("purge-1", request(QueueRequestKind::Purge)),
         (
             "delete-1",
-            ask(Ask::Delete {
+            request(QueueRequestKind::Delete {
                 if_unused: true,
                 if_empty: false,
                 user: "u".into(),
@@ -308,33 +319,39 @@ fn further_calls() -> Vec<(&'static str, Vec<u8>)> {
                 refused: vec![8],
             }),
         ),
-        ("ask-leave-1", to_session(ToSession::AskLeave { consumer })),
+        (
+            "ask-leave-1",
+            to_session(ToSession::RequestPermits { consumer }),
+        ),
         (
             "give-back-1",
-            to_session(ToSession::GiveBack {
+            to_session(ToSession::ReturnPermits {
                 consumer,
                 unused: 8,
             }),
         ),
-        ("done-1", answer(Answer::Done)),
+        ("done-1", response(QueueResponse::Done)),
         (
             "counts-1",
-            answer(Answer::Counts {
+            response(QueueResponse::Counts {
                 messages: 8,
                 consumers: 9,
             }),
         ),
-        ("counted-1", answer(Answer::Counted(8))),
-        ("empty-1", answer(Answer::Empty)),
+        ("counted-1", response(QueueResponse::MessageCount(8))),
+        ("empty-1", response(QueueResponse::Empty)),
         (
             "refused-1",
-            answer(Answer::Refused {
+            response(QueueResponse::Refused {
                 code: 404,
                 text: "t".into(),
             }),
         ),
-        ("not-here-1", answer(Answer::NotHere)),
-        ("attached-1", answer(Answer::Attached { lost: vec![10] })),
+        ("not-here-1", response(QueueResponse::NotLeader)),
+        (
+            "attached-1",
+            response(QueueResponse::Attached { lost: vec![10] }),
+        ),
         (
             "activity-3",
             to_session(ToSession::Activity {
@@ -342,26 +359,26 @@ fn further_calls() -> Vec<(&'static str, Vec<u8>)> {
                 active: true,
             }),
         ),
-        ("pause-3", operate(Operation::Pause(true))),
+        ("pause-3", operate(QueueOperation::Pause(true))),
         (
             "look-3",
-            operate(Operation::Look {
-                shelf: Shelf::Ready,
-                behind: Some(cursor),
+            operate(QueueOperation::Browse {
+                set: MessageSet::Ready,
+                after: Some(cursor),
                 before: 8,
                 count: 6,
             }),
         ),
         (
             "unpark-3",
-            operate(Operation::Unpark {
+            operate(QueueOperation::Unpark {
                 positions: vec![10],
             }),
         ),
         (
             "found-3",
-            answer(Answer::Found {
-                messages: vec![found],
+            response(QueueResponse::Browsed {
+                messages: vec![browsed],
                 next: 11,
             }),
         ),
@@ -369,27 +386,33 @@ fn further_calls() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[test]
-fn forms_keep_their_bytes() {
+fn formats_match_golden_bytes() {
     let hex = |bytes: Vec<u8>| {
         bytes
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect::<String>()
     };
-    let forms = stored_forms()
+    let formats = stored_formats()
         .into_iter()
-        .chain(calls())
-        .chain(further_calls());
-    let now: String = forms
+        .chain(wire_messages())
+        .chain(remaining_wire_messages());
+    let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();
-    assert!(now == include_str!("golden.txt"), "they are now:\n{now}");
+    assert!(
+        actual == include_str!("golden.txt"),
+        "they are now:\n{actual}"
+    );
 }
 
 #[test]
-fn calls_are_as_large_as_the_first_release_reads_them() {
+fn archived_message_sizes_match_first_release() {
     assert_eq!(
-        (size_of::<ArchivedToOwner>(), size_of::<ArchivedToSession>()),
+        (
+            size_of::<ArchivedToQueueLeader>(),
+            size_of::<ArchivedToSession>()
+        ),
         (62, 34)
     );
 }

@@ -5,7 +5,7 @@
 //! - `queue` is one queue as its leader serves it: which message goes to whom, and what its rules
 //!   do to it. It works on positions, and reads a record only when it needs one.
 //! - [`leader`] serves all queues of a shard, or a lane's queues that are not replicated. It turns
-//!   what sessions say ([`calls`]) into entries, deliveries and answers.
+//!   what sessions say ([`wire_messages`]) into entries, deliveries and answers.
 //!
 //! Invariant: the leader decides, and the log has the result. A follower never looks at a clock or
 //! a policy, so replicas cannot disagree about either.
@@ -32,5 +32,5 @@ pub mod stored;
 #[cfg(test)]
 mod testing;
 
-pub use numbers::Counts;
-pub use queue::{DeadLetter, Fate, PARKED_MAX};
+pub use numbers::MessageCounts;
+pub use queue::{DeadLetter, DeadLetterOutcome, PARKED_MAX};

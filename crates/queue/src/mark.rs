@@ -8,12 +8,12 @@
 //!   └──rejected, expired, too many, failed too often──▶ Dying ──▶ gone, or Parked ──▶ Ready
 //! ```
 
-use crate::codec::Read;
+use crate::codec::ByteReader;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// Why a message dies.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reason {
+pub enum DeathReason {
     /// A consumer rejected it without requeueing it.
     Rejected,
     /// Its time to live was over.
@@ -24,7 +24,7 @@ pub enum Reason {
     DeliveryLimit,
 }
 
-impl Reason {
+impl DeathReason {
     /// All reasons, in the order of their stored numbers.
     pub const ALL: [Self; 4] = [
         Self::Rejected,
@@ -44,25 +44,25 @@ impl Reason {
     }
 }
 
-/// Where a marked message stands. It says what [`Mark::at`] means.
+/// Where a marked message stands. It says what [`DeliveryState::at`] means.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum State {
+pub enum DeliveryPhase {
     /// In its place. `at`: when an operator returned it, from which its time to live counts; or 0.
     #[default]
     Ready,
     /// Ready from the time `at` on.
     Delayed,
     /// On its way to the dead-letter exchange. `at` counts the queue's deaths, for their order.
-    Dying(Reason),
+    DeadLettering(DeathReason),
     /// Out of the way of consumers since the time `at`.
-    Parked(Reason),
+    Parked(DeathReason),
 }
 
 /// A mark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Mark {
+pub struct DeliveryState {
     /// Where the message stands.
-    pub state: State,
+    pub phase: DeliveryPhase,
     /// See [`State`].
     pub at: u64,
     /// How often it was delivered and came back: `x-acquired-count`.
@@ -73,53 +73,53 @@ pub struct Mark {
 
 /// The first millisecond at which `span_ms` have passed since any moment of the millisecond
 /// `from_ms`.
-pub(crate) fn after(from_ms: u64, span_ms: u64) -> u64 {
+pub(crate) fn deadline_after(from_ms: u64, span_ms: u64) -> u64 {
     from_ms
         .saturating_add(span_ms)
         .saturating_add(u64::from(span_ms > 0))
 }
 
-impl Mark {
+impl DeliveryState {
     /// The same counts, of a message that waits for so long.
     pub(crate) fn delayed(self, from_ms: u64, delay_ms: u64) -> Self {
-        self.standing(State::Delayed, after(from_ms, delay_ms))
+        self.with_phase(DeliveryPhase::Delayed, deadline_after(from_ms, delay_ms))
     }
 
     /// The end of the message's delay, if it has or had one.
     #[inline]
     pub(crate) fn due_ms(self) -> Option<u64> {
-        (self.state == State::Delayed).then_some(self.at)
+        (self.phase == DeliveryPhase::Delayed).then_some(self.at)
     }
 
     /// The same counts in another state.
-    pub(crate) fn standing(self, state: State, at: u64) -> Self {
-        Self { state, at, ..self }
+    pub(crate) fn with_phase(self, phase: DeliveryPhase, at: u64) -> Self {
+        Self { phase, at, ..self }
     }
 
     /// Appends the stored form: state (1), reason (1), `at` (8), returns (4), failures (4).
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&match self.state {
-            State::Ready => [0, 0],
-            State::Delayed => [1, 0],
-            State::Dying(reason) => [2, reason as u8],
-            State::Parked(reason) => [3, reason as u8],
+        out.extend_from_slice(&match self.phase {
+            DeliveryPhase::Ready => [0, 0],
+            DeliveryPhase::Delayed => [1, 0],
+            DeliveryPhase::DeadLettering(reason) => [2, reason as u8],
+            DeliveryPhase::Parked(reason) => [3, reason as u8],
         });
         out.extend_from_slice(&self.at.to_le_bytes());
         out.extend_from_slice(&self.returns.to_le_bytes());
         out.extend_from_slice(&self.failures.to_le_bytes());
     }
 
-    pub(crate) fn decode(read: &mut Read<'_>) -> Option<Self> {
-        let [state, reason] = read.take()?;
-        let reason = *Reason::ALL.get(usize::from(reason))?;
-        let states = [
-            State::Ready,
-            State::Delayed,
-            State::Dying(reason),
-            State::Parked(reason),
+    pub(crate) fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
+        let [phase, reason] = read.take()?;
+        let reason = *DeathReason::ALL.get(usize::from(reason))?;
+        let phases = [
+            DeliveryPhase::Ready,
+            DeliveryPhase::Delayed,
+            DeliveryPhase::DeadLettering(reason),
+            DeliveryPhase::Parked(reason),
         ];
         Some(Self {
-            state: *states.get(usize::from(state))?,
+            phase: *phases.get(usize::from(phase))?,
             at: read.u64()?,
             returns: read.u32()?,
             failures: read.u32()?,

@@ -3,12 +3,12 @@
 use rkyv::{Archive, Deserialize, Serialize};
 use std::time::Duration;
 
-/// Between two moments of which a [`Meter`] remembers the flow.
-const PERIOD: Duration = Duration::from_secs(5);
+/// Between two moments of which a [`FlowMeter`] remembers the flow.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Numbers that declare-ok and listings show.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Counts {
+pub struct MessageCounts {
     /// Messages that wait for a consumer.
     pub ready: u64,
     /// Messages that consumers hold.
@@ -21,11 +21,11 @@ pub struct Counts {
 
 /// Further numbers, for operators.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Details {
+pub struct QueueGauges {
     /// Messages that wait for the end of a delay.
     pub delayed: u64,
     /// Messages on their way to the dead-letter exchange.
-    pub dying: u64,
+    pub dead_lettering: u64,
     /// Messages that are parked.
     pub parked: u64,
     /// Body bytes of ready messages.
@@ -87,7 +87,7 @@ impl Flow {
 
 /// A queue's flow at its present leader, and its details.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Stats {
+pub struct FlowStats {
     /// Since the leader began to serve it.
     pub total: Flow,
     /// In the last `over_ms`.
@@ -95,38 +95,38 @@ pub struct Stats {
     /// 5 to 10 seconds, while somebody looks or messages flow.
     pub over_ms: u64,
     /// How it is now.
-    pub details: Details,
+    pub details: QueueGauges,
 }
 
 /// Remembers the flow of two earlier moments, so that nothing ticks for an idle queue.
 #[derive(Debug)]
-pub(crate) struct Meter {
+pub(crate) struct FlowMeter {
     last: (Duration, Flow),
-    before: (Duration, Flow),
+    previous: (Duration, Flow),
 }
 
-impl Meter {
+impl FlowMeter {
     pub(crate) fn new(now: Duration) -> Self {
         let start = (now, Flow::default());
         Self {
             last: start,
-            before: start,
+            previous: start,
         }
     }
 
     #[inline]
     pub(crate) fn tick(&mut self, now: Duration, total: &Flow) {
-        if now.saturating_sub(self.last.0) >= PERIOD {
-            self.before = std::mem::replace(&mut self.last, (now, *total));
+        if now.saturating_sub(self.last.0) >= SAMPLE_INTERVAL {
+            self.previous = std::mem::replace(&mut self.last, (now, *total));
         }
     }
 
-    pub(crate) fn stats(&mut self, now: Duration, total: Flow, details: Details) -> Stats {
+    pub(crate) fn stats(&mut self, now: Duration, total: Flow, details: QueueGauges) -> FlowStats {
         self.tick(now, &total);
-        Stats {
+        FlowStats {
             total,
-            recent: total.since(&self.before.1),
-            over_ms: now.saturating_sub(self.before.0).as_millis() as u64,
+            recent: total.since(&self.previous.1),
+            over_ms: now.saturating_sub(self.previous.0).as_millis() as u64,
             details,
         }
     }

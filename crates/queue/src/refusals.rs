@@ -7,7 +7,7 @@
 //! version (1) { session (24) batch (8) runs (4) { first item (4) items (4) }* }*
 //! ```
 
-use crate::codec::{Read, put_session, put_u32, put_u64};
+use crate::codec::{ByteReader, put_session, put_u32, put_u64};
 use std::collections::{BTreeMap, VecDeque};
 use warren_model::SessionId;
 
@@ -18,14 +18,14 @@ const BATCHES_MAX: usize = 4096;
 
 /// The refused items of one batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refused {
+pub struct RefusedItems {
     /// The batch's number.
     pub batch: u64,
     /// First item and number of items, in order.
     runs: Vec<(u32, u32)>,
 }
 
-impl Refused {
+impl RefusedItems {
     /// These items, in order, of a batch.
     pub fn new(batch: u64, items: &[u32]) -> Self {
         let runs = items.chunk_by(|a, b| a + 1 == *b);
@@ -33,7 +33,7 @@ impl Refused {
         Self { batch, runs }
     }
 
-    fn has(&self, item: u32) -> bool {
+    fn contains(&self, item: u32) -> bool {
         let before = self.runs.partition_point(|(first, _)| *first <= item);
         let run = self.runs[..before].last();
         run.is_some_and(|(first, count)| item - first < *count)
@@ -48,7 +48,7 @@ impl Refused {
         }
     }
 
-    pub(crate) fn decode(read: &mut Read<'_>) -> Option<Self> {
+    pub(crate) fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
         let batch = read.u64()?;
         let runs = (0..read.u32()?).map(|_| Some((read.u32()?, read.u32()?)));
         let runs: Vec<(u32, u32)> = runs.collect::<Option<_>>()?;
@@ -58,7 +58,7 @@ impl Refused {
 
 /// A shard's refusals.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Refusals(BTreeMap<SessionId, VecDeque<Refused>>);
+pub struct Refusals(BTreeMap<SessionId, VecDeque<RefusedItems>>);
 
 impl Refusals {
     /// Whether none is remembered.
@@ -66,7 +66,7 @@ impl Refusals {
         self.0.is_empty()
     }
 
-    pub(crate) fn note(&mut self, session: SessionId, refused: Refused) {
+    pub(crate) fn insert(&mut self, session: SessionId, refused: RefusedItems) {
         let batches = self.0.entry(session).or_default();
         if batches.len() == BATCHES_MAX {
             batches.pop_front();
@@ -74,18 +74,18 @@ impl Refusals {
         batches.push_back(refused);
     }
 
-    pub(crate) fn forget(&mut self, session: SessionId) {
+    pub(crate) fn remove_session(&mut self, session: SessionId) {
         self.0.remove(&session);
     }
 
     /// Whether an item was refused. A batch that may have been forgotten counts as refused: its
     /// publisher may send it twice, but does not lose it.
-    pub(crate) fn has(&self, session: SessionId, batch: u64, item: u32) -> bool {
+    pub(crate) fn is_refused(&self, session: SessionId, batch: u64, item: u32) -> bool {
         let Some(batches) = self.0.get(&session) else {
             return false;
         };
         match batches.binary_search_by_key(&batch, |refused| refused.batch) {
-            Ok(at) => batches[at].has(item),
+            Ok(at) => batches[at].contains(item),
             Err(at) => at == 0 && batches.len() == BATCHES_MAX,
         }
     }
@@ -104,10 +104,10 @@ impl Refusals {
 
     /// Reads the stored form. None if it is damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut read = Read(bytes.strip_prefix(&[VERSION])?);
+        let mut read = ByteReader(bytes.strip_prefix(&[VERSION])?);
         let mut refusals = Self::default();
         while !read.0.is_empty() {
-            refusals.note(read.session()?, Refused::decode(&mut read)?);
+            refusals.insert(read.session()?, RefusedItems::decode(&mut read)?);
         }
         Some(refusals)
     }
@@ -118,19 +118,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_are_remembered_and_forgotten_batches_count_as_refused() {
+    fn refusals_round_trip_and_evicted_batches_count_as_refused() {
         let (mut refusals, session) = (Refusals::default(), SessionId::default());
-        refusals.note(session, Refused::new(2, &[1, 2, 5]));
+        refusals.insert(session, RefusedItems::new(2, &[1, 2, 5]));
         let mut refusals = Refusals::decode(&refusals.encode()).unwrap();
         let items = |refusals: &Refusals, batch| -> Vec<u32> {
             (0..7)
-                .filter(|n| refusals.has(session, batch, *n))
+                .filter(|n| refusals.is_refused(session, batch, *n))
                 .collect()
         };
         assert_eq!(items(&refusals, 2), [1, 2, 5]);
         assert!(items(&refusals, 1).is_empty() && items(&refusals, 3).is_empty());
         for batch in 0..BATCHES_MAX as u64 {
-            refusals.note(session, Refused::new(10 + batch, &[0]));
+            refusals.insert(session, RefusedItems::new(10 + batch, &[0]));
         }
         assert_eq!(items(&refusals, 2).len(), 7);
         assert_eq!(items(&refusals, 10), [0]);

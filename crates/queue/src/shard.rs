@@ -1,66 +1,66 @@
 //! A shard's replicated state: its queues' indexes, and up to which batch each session has published.
 //!
-//! Flow: every replica calls [`Shard::apply`] with each committed entry, in order; what the entry
-//! led to comes back as [`Effect`]s, of which only the leader makes use. Equal entries make equal
-//! states on all replicas, except for where a message lies ([`crate::index::Location`]), which is
+//! Flow: every replica calls [`ShardState::apply`] with each committed entry, in order; what the entry
+//! led to comes back as [`ApplyEffect`]s, of which only the leader makes use. Equal entries make equal
+//! states on all replicas, except for where a message lies ([`crate::index::ExtentLocation`]), which is
 //! each one's own matter.
 //! Invariant: a batch is applied once, however often it is in the log: its number follows the
 //! session's last one, or it is passed over.
 
-use crate::cause::Cause;
-use crate::entry::{BadEntry, Op, Reader, Run, Span, record_at};
-use crate::index::{Index, Location, Traits};
-use crate::mark::Mark;
+use crate::cause::ChangeCause;
+use crate::entry::{EntryOp, EntryReader, MalformedEntry, MessageRun, MessageSpan, record_at};
+use crate::index::{ExtentLocation, ExtentSummary, QueueIndex};
+use crate::mark::DeliveryState;
 use crate::refusals::Refusals;
 use std::collections::BTreeMap;
-use warren_model::head::Head;
+use warren_model::head::RecordMetadata;
 use warren_model::planted;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId};
 
 /// An effect of applying an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Effect {
+pub enum ApplyEffect {
     /// Messages of a run have arrived at a queue.
     Arrived {
         /// Where they lie in the entry.
-        run: Run,
+        run: MessageRun,
         /// The first one's position.
         position: u64,
         /// When; 0 before level 3.
         at_ms: u64,
     },
     /// Messages are removed.
-    Removed(Span),
+    Removed(MessageSpan),
     /// Messages have got a mark.
-    Marked(Span, Mark),
+    StateSet(MessageSpan, DeliveryState),
     /// The cause for which messages are removed or marked.
-    Caused(Span, Cause),
+    Caused(MessageSpan, ChangeCause),
     /// A session's batch of this number is applied.
     Applied(SessionId, u64),
     /// A session's batches are not counted any more.
-    Gone(SessionId),
+    SessionEnded(SessionId),
     /// Messages of a queue before this position may have been delivered.
     DeliveredTo(QueueId, u64),
 }
 
 /// The state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Shard {
-    queues: BTreeMap<QueueId, Index>,
+pub struct ShardState {
+    queues: BTreeMap<QueueId, QueueIndex>,
     sessions: BTreeMap<SessionId, u64>,
     refusals: Refusals,
     applied: u64,
-    /// Queues that are gone since [`Shard::take_dropped`].
+    /// Queues that are gone since [`ShardState::take_dropped`].
     dropped: Vec<QueueId>,
-    /// Record bytes of messages that were removed since [`Shard::take_removed_bytes`].
+    /// Record bytes of messages that were removed since [`ShardState::take_removed_bytes`].
     removed_bytes: u64,
 }
 
-impl Shard {
+impl ShardState {
     /// A state that was kept: queues, sessions' last batches and refusals, and the entry applied
     /// last.
     pub fn restore(
-        queues: impl IntoIterator<Item = (QueueId, Index)>,
+        queues: impl IntoIterator<Item = (QueueId, QueueIndex)>,
         sessions: impl IntoIterator<Item = (SessionId, u64)>,
         refusals: Refusals,
         applied: u64,
@@ -81,17 +81,17 @@ impl Shard {
     }
 
     /// A queue's index, if anything has ever been published to it.
-    pub fn queue(&self, id: QueueId) -> Option<&Index> {
+    pub fn queue(&self, id: QueueId) -> Option<&QueueIndex> {
         self.queues.get(&id)
     }
 
     /// All queues that have an index, in the order of their ids.
-    pub fn queues(&self) -> impl Iterator<Item = (QueueId, &Index)> {
+    pub fn queues(&self) -> impl Iterator<Item = (QueueId, &QueueIndex)> {
         self.queues.iter().map(|(id, index)| (*id, index))
     }
 
     /// The same, to be changed: only in what is each replica's own matter.
-    pub fn queues_mut(&mut self) -> impl Iterator<Item = (QueueId, &mut Index)> {
+    pub fn queues_mut(&mut self) -> impl Iterator<Item = (QueueId, &mut QueueIndex)> {
         self.queues.iter_mut().map(|(id, index)| (*id, index))
     }
 
@@ -112,7 +112,10 @@ impl Shard {
 
     /// Oldest entry of the log that a message lies in.
     pub fn oldest_entry(&self) -> Option<u64> {
-        self.queues.values().filter_map(Index::oldest_entry).min()
+        self.queues
+            .values()
+            .filter_map(QueueIndex::oldest_entry)
+            .min()
     }
 
     /// Queues that are gone since this was last asked.
@@ -130,17 +133,18 @@ impl Shard {
         &mut self,
         index: u64,
         entry: &[u8],
-        effects: &mut impl FnMut(Effect),
-    ) -> Result<(), BadEntry> {
+        effects: &mut impl FnMut(ApplyEffect),
+    ) -> Result<(), MalformedEntry> {
         self.applied = index;
         let (mut at_ms, mut cause) = (0, None);
-        for op in Reader::new(entry) {
+        for op in EntryReader::new(entry) {
             let op = op?;
-            if let (Op::Removed(span) | Op::Marked(span, _), Some(cause)) = (&op, cause) {
-                effects(Effect::Caused(*span, cause));
+            if let (EntryOp::Removed(span) | EntryOp::StateSet(span, _), Some(cause)) = (&op, cause)
+            {
+                effects(ApplyEffect::Caused(*span, cause));
             }
             match op {
-                Op::Batch(batch) => {
+                EntryOp::Batch(batch) => {
                     let last = self.sessions.entry(batch.session).or_default();
                     if batch.number != *last + 1 && !(planted!(GapAccepted) && batch.number > *last)
                     {
@@ -148,8 +152,8 @@ impl Shard {
                     }
                     *last = batch.number;
                     for run in batch.runs() {
-                        let position = self.arrive(index, entry, &run, at_ms);
-                        effects(Effect::Arrived {
+                        let position = self.append_run(index, entry, &run, at_ms);
+                        effects(ApplyEffect::Arrived {
                             run,
                             position,
                             at_ms,
@@ -158,50 +162,54 @@ impl Shard {
                     for span in batch.removals() {
                         self.remove(&span, effects);
                     }
-                    effects(Effect::Applied(batch.session, batch.number));
+                    effects(ApplyEffect::Applied(batch.session, batch.number));
                 }
-                Op::Removed(span) => self.remove(&span, effects),
-                Op::Returned(queue, position) => {
+                EntryOp::Removed(span) => self.remove(&span, effects),
+                EntryOp::Returned(queue, position) => {
                     if let Some(index) = self.queues.get_mut(&queue) {
-                        index.put_back(position);
+                        index.record_requeue(position);
                     }
                 }
-                Op::Dropped(queue) => {
+                EntryOp::Dropped(queue) => {
                     if self.queues.remove(&queue).is_some() {
                         self.dropped.push(queue);
                     }
                 }
-                Op::Gone(session) => {
-                    effects(Effect::Gone(session));
+                EntryOp::SessionEnded(session) => {
+                    effects(ApplyEffect::SessionEnded(session));
                     self.sessions.remove(&session);
-                    self.refusals.forget(session);
+                    self.refusals.remove_session(session);
                 }
-                Op::Ended(node, incarnation) => self.end(node, incarnation),
-                Op::DeliveredTo(queue, position) => {
+                EntryOp::IncarnationEnded(node, incarnation) => {
+                    self.end_incarnation(node, incarnation)
+                }
+                EntryOp::DeliveredTo(queue, position) => {
                     self.queues
                         .entry(queue)
                         .or_default()
                         .set_delivered_to(position);
-                    effects(Effect::DeliveredTo(queue, position));
+                    effects(ApplyEffect::DeliveredTo(queue, position));
                 }
-                Op::Cause(next) => cause = Some(next),
-                Op::Unused(queue, ms) => self.queues.entry(queue).or_default().set_unused_ms(ms),
-                Op::Time(time) => at_ms = time,
-                Op::Marked(span, mark) => {
+                EntryOp::Cause(next) => cause = Some(next),
+                EntryOp::Unused(queue, ms) => {
+                    self.queues.entry(queue).or_default().set_unused_ms(ms)
+                }
+                EntryOp::Time(time) => at_ms = time,
+                EntryOp::StateSet(span, state) => {
                     if let Some(index) = self.queues.get_mut(&span.queue) {
-                        index.mark(span.position, span.count, mark);
-                        effects(Effect::Marked(span, mark));
+                        index.set_state(span.position, span.count, state);
+                        effects(ApplyEffect::StateSet(span, state));
                     }
                 }
-                Op::Refused(session, refused) => {
+                EntryOp::Refused(session, refused) => {
                     if refused.batch == self.last_batch(session) + 1 {
-                        self.refusals.note(session, refused);
+                        self.refusals.insert(session, refused);
                     }
                 }
-                Op::Paused(queue, paused) => {
+                EntryOp::Paused(queue, paused) => {
                     self.queues.entry(queue).or_default().set_paused(paused)
                 }
-                Op::Active(queue, consumer) => {
+                EntryOp::Active(queue, consumer) => {
                     self.queues.entry(queue).or_default().set_active(consumer)
                 }
             }
@@ -210,45 +218,45 @@ impl Shard {
     }
 
     /// Returns the position of the run's first message.
-    fn arrive(&mut self, index: u64, entry: &[u8], run: &Run, at_ms: u64) -> u64 {
+    fn append_run(&mut self, index: u64, entry: &[u8], run: &MessageRun, at_ms: u64) -> u64 {
         let records = (0..run.count)
             .filter_map(|n| record_at(entry, run.items_at, run.block_at, n))
             .map(|(start, len)| &entry[start as usize..][..len as usize]);
         let bytes = records.clone().map(|record| record.len() as u64).sum();
-        let location = Location::Entry {
+        let location = ExtentLocation::Entry {
             index,
             items_at: run.items_at,
             block_at: run.block_at,
         };
         let queue = self.queues.entry(run.queue).or_default();
-        let position = queue.arrive(run.count, bytes, location);
+        let position = queue.append(run.count, bytes, location);
         if at_ms == 0 {
             return position;
         }
-        let (mut traits, mut expiring) = (Traits::at(at_ms), false);
-        for (n, head) in (0..).zip(records.map(Head::of)) {
-            traits.body_bytes += u64::from(head.body_bytes);
-            traits.note_priority(n, head.priority);
+        let (mut summary, mut expiring) = (ExtentSummary::at(at_ms), false);
+        for (n, head) in (0..).zip(records.map(RecordMetadata::of)) {
+            summary.body_bytes += u64::from(head.body_bytes);
+            summary.record_priority(n, head.priority);
             expiring |= head.ttl_ms.is_some();
             if head.delay_ms > 0 {
-                let mark = Mark::default().delayed(at_ms, head.delay_ms);
-                queue.mark(position + u64::from(n), 1, mark);
+                let state = DeliveryState::default().delayed(at_ms, head.delay_ms);
+                queue.set_state(position + u64::from(n), 1, state);
             }
         }
-        queue.describe_arrival(traits, expiring);
+        queue.summarize_last_run(summary, expiring);
         position
     }
 
-    fn remove(&mut self, span: &Span, effects: &mut impl FnMut(Effect)) {
+    fn remove(&mut self, span: &MessageSpan, effects: &mut impl FnMut(ApplyEffect)) {
         if let Some(index) = self.queues.get_mut(&span.queue) {
             let before = index.bytes();
             index.remove(span.position, span.count);
             self.removed_bytes += before - index.bytes();
-            effects(Effect::Removed(*span));
+            effects(ApplyEffect::Removed(*span));
         }
     }
 
-    fn end(&mut self, node: NodeId, incarnation: Incarnation) {
+    fn end_incarnation(&mut self, node: NodeId, incarnation: Incarnation) {
         let first = SessionId {
             node,
             incarnation: Incarnation(0),
@@ -262,7 +270,7 @@ impl Shard {
         let ended: Vec<SessionId> = self.sessions.range(first..=last).map(|(s, _)| *s).collect();
         for session in ended {
             self.sessions.remove(&session);
-            self.refusals.forget(session);
+            self.refusals.remove_session(session);
         }
     }
 }
@@ -270,26 +278,26 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::Builder;
+    use crate::entry::EntryBuilder;
 
     #[derive(Default)]
-    struct Seen(Vec<String>);
+    struct EffectLog(Vec<String>);
 
-    impl Seen {
-        fn notes(&mut self) -> impl FnMut(Effect) {
+    impl EffectLog {
+        fn recorder(&mut self) -> impl FnMut(ApplyEffect) {
             |effect| {
                 self.0.push(match effect {
-                    Effect::Arrived { run, position, .. } => {
+                    ApplyEffect::Arrived { run, position, .. } => {
                         format!("{} x{} at {position}", run.queue.0, run.count)
                     }
-                    Effect::Applied(session, number) => {
+                    ApplyEffect::Applied(session, number) => {
                         format!("{} applied {number}", session.number)
                     }
-                    Effect::Gone(_)
-                    | Effect::Removed(_)
-                    | Effect::Marked(..)
-                    | Effect::Caused(..)
-                    | Effect::DeliveredTo(..) => format!("{effect:?}"),
+                    ApplyEffect::SessionEnded(_)
+                    | ApplyEffect::Removed(_)
+                    | ApplyEffect::StateSet(..)
+                    | ApplyEffect::Caused(..)
+                    | ApplyEffect::DeliveredTo(..) => format!("{effect:?}"),
                 });
             }
         }
@@ -304,7 +312,7 @@ mod tests {
     }
 
     fn publish(number: u64, batch: u64) -> bytes::Bytes {
-        let mut builder = Builder::default();
+        let mut builder = EntryBuilder::default();
         builder.batch(
             session(number),
             batch,
@@ -316,15 +324,15 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_counts_once_and_only_in_its_turn() {
-        let (mut shard, mut seen) = (Shard::default(), Seen::default());
+    fn batch_is_applied_once_and_in_sequence() {
+        let (mut shard, mut log) = (ShardState::default(), EffectLog::default());
         for (index, batch) in [(1, 1), (2, 1), (3, 3), (4, 2), (5, 3)] {
             shard
-                .apply(index, &publish(7, batch), &mut seen.notes())
+                .apply(index, &publish(7, batch), &mut log.recorder())
                 .unwrap();
         }
         assert_eq!(
-            seen.0,
+            log.0,
             [
                 "1 x2 at 1",
                 "7 applied 1",
@@ -340,35 +348,41 @@ mod tests {
             (6, 15, Some(1))
         );
         assert_eq!((shard.last_batch(session(7)), shard.applied()), (3, 5));
-        let mut builder = Builder::default();
-        builder.removed(&Span {
+        let mut builder = EntryBuilder::default();
+        builder.removed(&MessageSpan {
             queue: QueueId(1),
             position: 1,
             count: 6,
         });
         assert_eq!(shard.take_removed_bytes(), 0);
-        shard.apply(6, &builder.take(), &mut seen.notes()).unwrap();
+        shard
+            .apply(6, &builder.take(), &mut log.recorder())
+            .unwrap();
         assert_eq!(shard.take_removed_bytes(), 15);
         assert_eq!(shard.take_removed_bytes(), 0);
     }
 
     #[test]
-    fn ended_incarnations_and_dropped_queues_leave_nothing() {
-        let (mut shard, mut seen) = (Shard::default(), Seen::default());
-        shard.apply(1, &publish(7, 1), &mut seen.notes()).unwrap();
-        shard.apply(2, &publish(8, 1), &mut seen.notes()).unwrap();
-        let mut builder = Builder::default();
-        builder.gone(session(7));
+    fn ended_incarnations_and_dropped_queues_leave_no_state() {
+        let (mut shard, mut log) = (ShardState::default(), EffectLog::default());
+        shard.apply(1, &publish(7, 1), &mut log.recorder()).unwrap();
+        shard.apply(2, &publish(8, 1), &mut log.recorder()).unwrap();
+        let mut builder = EntryBuilder::default();
+        builder.session_ended(session(7));
         builder.dropped(QueueId(1));
-        shard.apply(3, &builder.take(), &mut seen.notes()).unwrap();
+        shard
+            .apply(3, &builder.take(), &mut log.recorder())
+            .unwrap();
         assert_eq!(shard.sessions().count(), 1);
         assert_eq!(
             (shard.queues().count(), shard.take_dropped()),
             (0, vec![QueueId(1)])
         );
-        builder.ended(NodeId(1), Incarnation(1));
-        shard.apply(4, &builder.take(), &mut seen.notes()).unwrap();
+        builder.incarnation_ended(NodeId(1), Incarnation(1));
+        shard
+            .apply(4, &builder.take(), &mut log.recorder())
+            .unwrap();
         assert_eq!(shard.sessions().count(), 0);
-        assert!(shard.apply(5, &[9], &mut seen.notes()).is_err());
+        assert!(shard.apply(5, &[9], &mut log.recorder()).is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! Seeded numbers and messages for this crate's tests.
 
-use warren_model::head::{Flags, Head};
+use warren_model::head::{RecordFlags, RecordMetadata};
 use warren_model::message::Message;
 use warren_protocol::{OwnedTable, OwnedValue, Properties, ShortStr, Table};
 
@@ -26,29 +26,29 @@ impl Random {
 
 /// A message whose body is its number in decimal.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Draft {
+pub(crate) struct TestMessage {
     pub(crate) number: u64,
     pub(crate) priority: Option<u8>,
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) headers: OwnedTable,
     /// Beside those that follow from the headers.
-    pub(crate) flags: Flags,
+    pub(crate) flags: RecordFlags,
 }
 
-pub(crate) fn plain(number: u64) -> Draft {
-    Draft {
+pub(crate) fn plain(number: u64) -> TestMessage {
+    TestMessage {
         number,
-        ..Draft::default()
+        ..TestMessage::default()
     }
 }
 
-impl Draft {
-    pub(crate) fn with(mut self, header: &str, value: impl Into<OwnedValue>) -> Self {
+impl TestMessage {
+    pub(crate) fn with_header(mut self, header: &str, value: impl Into<OwnedValue>) -> Self {
         self.headers.put(header, value);
         self
     }
 
-    pub(crate) fn living(self, ttl_ms: u64) -> Self {
+    pub(crate) fn with_ttl(self, ttl_ms: u64) -> Self {
         Self {
             ttl_ms: Some(ttl_ms),
             ..self
@@ -56,9 +56,11 @@ impl Draft {
     }
 
     /// The record as it is written from level 4 on.
-    pub(crate) fn long_record(&self) -> Vec<u8> {
+    pub(crate) fn extended_record(&self) -> Vec<u8> {
         let mut record = self.record();
-        if let Some(head) = Some(Head::of(&record)).filter(Head::is_long) {
+        if let Some(head) =
+            Some(RecordMetadata::of(&record)).filter(RecordMetadata::needs_extension)
+        {
             head.write(&mut record, 0);
         }
         record
@@ -89,7 +91,7 @@ impl Draft {
             persistent: true,
         };
         message.append(&mut record);
-        (Flags::of_publish(headers, true) | self.flags).set_in(&mut record);
+        (RecordFlags::for_publish(headers, true) | self.flags).set_in(&mut record);
         record
     }
 }

@@ -7,9 +7,9 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::time::Instant;
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, Place};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{Command, SessionId, ShardId};
-use warren_routing::{Applied, Publish, Route, Table};
+use warren_routing::{ApplyOutput, Publish, Route, Table};
 
 const QUEUES: u64 = 1_000;
 
@@ -54,13 +54,13 @@ fn measure(mix: Mix, count: u64) {
     let mut index = 0;
     let mut apply = |table: &mut Table, commands: &[Command]| {
         index += 1;
-        let mut applied = Applied::default();
+        let mut applied = ApplyOutput::default();
         table.apply(index, commands, &mut applied);
         applied.changes.len()
     };
     apply(
         &mut table,
-        &[Command::FoundCluster {
+        &[Command::BootstrapCluster {
             cluster: 1,
             shards: 64,
         }],
@@ -71,7 +71,7 @@ fn measure(mix: Mix, count: u64) {
     for i in 0..QUEUES {
         apply(&mut table, &[queue(i)]);
     }
-    let before = resident();
+    let before = resident_bytes();
     let start = Instant::now();
     let mut next = 0;
     while next < count {
@@ -81,7 +81,7 @@ fn measure(mix: Mix, count: u64) {
         next = end;
     }
     let bound = start.elapsed();
-    let bytes = (resident() - before) as f64 / count as f64;
+    let bytes = (resident_bytes() - before) as f64 / count as f64;
     println!(
         "{mix:?}: {} bindings, {bytes:.0} bytes each, bound in {bound:.2?}",
         table.binding_count()
@@ -159,7 +159,7 @@ fn queue(i: u64) -> Command {
         server_named: false,
         arguments: Vec::new(),
         session: SessionId::default(),
-        place: Place::Shard(ShardId(0)),
+        location: QueueLocation::Shard(ShardId(0)),
     })
 }
 
@@ -178,14 +178,14 @@ fn bind(mix: Mix, i: u64) -> Command {
 /// Measures the cost of choosing among many destinations of an x-consistent-hash exchange.
 fn hash_exchange(destinations: u64) {
     let mut table = Table::new();
-    let found = Command::FoundCluster {
+    let bootstrap = Command::BootstrapCluster {
         cluster: 1,
         shards: 64,
     };
     table.apply(
         1,
-        &[found, exchange("x-consistent-hash")],
-        &mut Applied::default(),
+        &[bootstrap, exchange("x-consistent-hash")],
+        &mut ApplyOutput::default(),
     );
     for i in 0..destinations {
         let bind = Command::Bind(Binding {
@@ -196,7 +196,7 @@ fn hash_exchange(destinations: u64) {
             arguments: Vec::new(),
             session: SessionId::default(),
         });
-        table.apply(2 + i, &[queue(i), bind], &mut Applied::default());
+        table.apply(2 + i, &[queue(i), bind], &mut ApplyOutput::default());
     }
     let mut route = Route::default();
     let start = Instant::now();
@@ -216,7 +216,7 @@ fn hash_exchange(destinations: u64) {
 }
 
 /// Bytes of this process in memory.
-fn resident() -> u64 {
+fn resident_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: u64 = statm
         .split_whitespace()

@@ -2,25 +2,25 @@
 
 use crate::import;
 use crate::table::Table;
-use warren_model::command::Place;
-use warren_model::{Command, Level, NodeId, Outcome, QueueId, ShardId};
+use warren_model::command::QueueLocation;
+use warren_model::{Command, CommandOutcome, FeatureLevel, NodeId, QueueId, ShardId};
 
 /// Ids of queues that an entry can give.
-const IDS: usize = 1 << 16;
+const QUEUE_IDS_PER_ENTRY: usize = 1 << 16;
 
 /// The effects of applying entries, besides the answers: appended to, so that several entries can
 /// share one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyOutput {
     /// Record changes in the order in which they happened; a key may occur more than once.
-    pub changes: Vec<Change>,
+    pub changes: Vec<RecordChange>,
     /// The events that others have to act on.
-    pub events: Vec<Event>,
+    pub events: Vec<TableEvent>,
 }
 
 /// One record written or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct RecordChange {
     /// The record's key.
     pub key: Vec<u8>,
     /// Its new value; `None`: it is deleted.
@@ -29,13 +29,13 @@ pub struct Change {
 
 /// A change that others have to act on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub enum TableEvent {
     /// A queue was created.
     QueueCreated {
         /// Its id.
         id: QueueId,
         /// Where its contents live.
-        place: Place,
+        place: QueueLocation,
     },
     /// A queue was deleted: its contents and consumers go.
     QueueDeleted {
@@ -46,7 +46,7 @@ pub enum Event {
         /// Its name.
         name: String,
         /// Where its contents lived.
-        place: Place,
+        place: QueueLocation,
     },
     /// An exchange was deleted.
     ExchangeDeleted {
@@ -78,7 +78,7 @@ pub enum Event {
     /// Limits changed: nodes have to know of each other's connections what they did not have to before.
     LimitsChanged,
     /// Policies or the cluster's level changed: queues may have other rules.
-    RulesChanged,
+    QueueSettingsChanged,
     /// A shard was given to a node.
     ShardMoved {
         /// The shard.
@@ -104,27 +104,27 @@ impl Table {
         &mut self,
         index: u64,
         commands: &[Command],
-        applied: &mut Applied,
-    ) -> Vec<Outcome> {
+        applied: &mut ApplyOutput,
+    ) -> Vec<CommandOutcome> {
         assert!(
             index > self.index,
             "log index {index} after {}: entries are applied in order and once",
             self.index
         );
         assert!(
-            commands.len() <= IDS,
+            commands.len() <= QUEUE_IDS_PER_ENTRY,
             "{} commands in one entry: at most 65536 have ids",
             commands.len()
         );
         self.index = index;
         // An id for each command, and what is left over for imports.
-        let (mut next, mut spare) = (0u16, IDS - commands.len());
+        let (mut next, mut spare) = (0u16, QUEUE_IDS_PER_ENTRY - commands.len());
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
             outcomes.push(if let Command::Import { definitions } = command {
-                let queues = import::queues(definitions);
+                let queues = import::queue_count(definitions);
                 if queues > spare {
-                    Outcome::Retry
+                    CommandOutcome::Retry
                 } else {
                     let first = next;
                     spare -= queues;
@@ -144,11 +144,11 @@ impl Table {
         &mut self,
         id: QueueId,
         command: &Command,
-        applied: &mut Applied,
-    ) -> Outcome {
-        let done = match command {
-            Command::FoundCluster { cluster, shards } => {
-                self.found_cluster(*cluster, *shards, applied)
+        applied: &mut ApplyOutput,
+    ) -> CommandOutcome {
+        let result = match command {
+            Command::BootstrapCluster { cluster, shards } => {
+                self.bootstrap_cluster(*cluster, *shards, applied)
             }
             Command::NodeUp(up) => self.node_up(up, applied),
             Command::NodeDown { node, incarnation } => self.node_down(*node, *incarnation, applied),
@@ -157,7 +157,7 @@ impl Table {
             Command::MoveShard { shard, to } => {
                 return self
                     .move_shard(*shard, *to, applied)
-                    .unwrap_or_else(Outcome::Refused);
+                    .unwrap_or_else(CommandOutcome::Refused);
             }
             Command::PlaceShards { placements } => self.place_shards(placements, applied),
             Command::PutVhost { name } => self.put_vhost(name, applied),
@@ -175,7 +175,7 @@ impl Table {
             Command::DeclareQueue(declare) => {
                 return self
                     .declare_queue(id, declare, applied)
-                    .unwrap_or_else(Outcome::Refused);
+                    .unwrap_or_else(CommandOutcome::Refused);
             }
             Command::DeleteQueue {
                 vhost,
@@ -185,7 +185,7 @@ impl Table {
             } => {
                 return self
                     .delete_queue_command(vhost, name, *only, *session, applied)
-                    .unwrap_or_else(Outcome::Refused);
+                    .unwrap_or_else(CommandOutcome::Refused);
             }
             Command::Bind(binding) => self.bind(binding, applied),
             Command::Unbind(binding) => self.unbind(binding, applied),
@@ -222,12 +222,12 @@ impl Table {
                 self.set_user_limit(user, *limit, *value, applied)
             }
             Command::RaiseLevel { level } => {
-                self.raise_level(Level(*level), applied);
+                self.raise_feature_level(FeatureLevel(*level), applied);
                 Ok(())
             }
             Command::Barrier => Ok(()),
             Command::Import { .. } => unreachable!("applied by the caller, which has its ids"),
         };
-        done.map_or_else(Outcome::Refused, |()| Outcome::Done)
+        result.map_or_else(CommandOutcome::Refused, |()| CommandOutcome::Done)
     }
 }

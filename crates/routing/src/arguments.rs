@@ -21,7 +21,7 @@ pub(crate) fn canonical(table: Table<'_>) -> Vec<u8> {
 }
 
 /// Equal by class and value: all integers are one class, so are single and double floats; every other type is a class of its own.
-pub(crate) fn same(a: &Value<'_>, b: &Value<'_>) -> bool {
+pub(crate) fn equivalent(a: &Value<'_>, b: &Value<'_>) -> bool {
     if let (Some(a), Some(b)) = (a.as_integer(), b.as_integer()) {
         return a == b;
     }
@@ -29,29 +29,29 @@ pub(crate) fn same(a: &Value<'_>, b: &Value<'_>) -> bool {
         return a == b;
     }
     match (a, b) {
-        (Value::Array(a), Value::Array(b)) => same_array(a, b),
-        (Value::Table(a), Value::Table(b)) => same_table(a, b),
+        (Value::Array(a), Value::Array(b)) => arrays_equivalent(a, b),
+        (Value::Table(a), Value::Table(b)) => tables_equivalent(a, b),
         (a, b) => a == b,
     }
 }
 
-fn same_array(a: &Array<'_>, b: &Array<'_>) -> bool {
+fn arrays_equivalent(a: &Array<'_>, b: &Array<'_>) -> bool {
     let (mut a, mut b) = (a.iter(), b.iter());
     loop {
         match (a.next(), b.next()) {
             (None, None) => return true,
-            (Some(a), Some(b)) if same(&a, &b) => {}
+            (Some(a), Some(b)) if equivalent(&a, &b) => {}
             (_, _) => return false,
         }
     }
 }
 
-fn same_table(a: &Table<'_>, b: &Table<'_>) -> bool {
+fn tables_equivalent(a: &Table<'_>, b: &Table<'_>) -> bool {
     let (mut a, mut b) = (a.iter(), b.iter());
     loop {
         match (a.next(), b.next()) {
             (None, None) => return true,
-            (Some((left, a)), Some((right, b))) if left == right && same(&a, &b) => {}
+            (Some((left, a)), Some((right, b))) if left == right && equivalent(&a, &b) => {}
             (_, _) => return false,
         }
     }
@@ -89,7 +89,7 @@ pub(crate) fn as_text<'a>(value: &Value<'a>) -> Option<&'a [u8]> {
 }
 
 /// A value for people, without its type.
-pub(crate) fn shown(value: &Value<'_>) -> String {
+pub(crate) fn format_value(value: &Value<'_>) -> String {
     match *value {
         Value::Bool(value) => value.to_string(),
         Value::I8(value) => value.to_string(),
@@ -105,28 +105,28 @@ pub(crate) fn shown(value: &Value<'_>) -> String {
         Value::LongStr(bytes) | Value::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Value::Timestamp(seconds) => seconds.to_string(),
         Value::Void => "undefined".to_owned(),
-        Value::Array(array) => listed(array.iter().map(|item| shown(&item))),
-        Value::Table(table) => listed(table.iter().map(|(key, item)| {
+        Value::Array(array) => format_list(array.iter().map(|item| format_value(&item))),
+        Value::Table(table) => format_list(table.iter().map(|(key, item)| {
             format!(
                 "{}={}",
                 String::from_utf8_lossy(key.as_bytes()),
-                shown(&item)
+                format_value(&item)
             )
         })),
     }
 }
 
-fn listed(items: impl Iterator<Item = String>) -> String {
+fn format_list(items: impl Iterator<Item = String>) -> String {
     format!("[{}]", items.collect::<Vec<_>>().join(","))
 }
 
 /// A value as the text on inequivalent arguments has it. Both sides carry their types, so that 60000 and "60000" can be told apart.
-pub(crate) fn shown_with_type(value: Option<&Value<'_>>) -> String {
+pub(crate) fn format_value_with_type(value: Option<&Value<'_>>) -> String {
     match value {
         None => "none".to_owned(),
         Some(value) => format!(
             "the value '{}' of type '{}'",
-            shown(value),
+            format_value(value),
             value.type_name()
         ),
     }
@@ -138,7 +138,7 @@ mod tests {
     use warren_protocol::{OwnedTable, OwnedValue};
 
     #[test]
-    fn order_does_not_matter_and_types_do() {
+    fn canonical_table_ignores_order_but_keeps_types() {
         let table = |entries: Vec<(&str, OwnedValue)>| {
             entries.into_iter().collect::<OwnedTable>().to_bytes()
         };
@@ -157,13 +157,13 @@ mod tests {
     }
 
     #[test]
-    fn classes() {
-        assert!(same(&Value::U8(1), &Value::I64(1)));
-        assert!(same(&Value::F32(1.5), &Value::F64(1.5)));
-        assert!(!same(&Value::I32(1), &Value::F64(1.0)));
-        assert!(!same(&Value::I32(1), &Value::Bool(true)));
-        assert!(!same(&Value::I32(1), &Value::LongStr(b"1")));
-        assert!(!same(&Value::I32(1), &Value::Timestamp(1)));
-        assert!(!same(&Value::Bytes(b"1"), &Value::LongStr(b"1")));
+    fn values_are_equivalent_only_within_type_class() {
+        assert!(equivalent(&Value::U8(1), &Value::I64(1)));
+        assert!(equivalent(&Value::F32(1.5), &Value::F64(1.5)));
+        assert!(!equivalent(&Value::I32(1), &Value::F64(1.0)));
+        assert!(!equivalent(&Value::I32(1), &Value::Bool(true)));
+        assert!(!equivalent(&Value::I32(1), &Value::LongStr(b"1")));
+        assert!(!equivalent(&Value::I32(1), &Value::Timestamp(1)));
+        assert!(!equivalent(&Value::Bytes(b"1"), &Value::LongStr(b"1")));
     }
 }

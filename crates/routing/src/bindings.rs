@@ -14,27 +14,27 @@ use std::sync::Arc;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct End(u32);
 
-const EXCHANGE: u32 = 1 << 31;
+const EXCHANGE_BIT: u32 = 1 << 31;
 
 impl End {
     pub fn queue(slot: u32) -> Self {
-        debug_assert!(slot < EXCHANGE);
+        debug_assert!(slot < EXCHANGE_BIT);
         Self(slot)
     }
 
     pub fn exchange(slot: u32) -> Self {
-        debug_assert!(slot < EXCHANGE);
-        Self(slot | EXCHANGE)
+        debug_assert!(slot < EXCHANGE_BIT);
+        Self(slot | EXCHANGE_BIT)
     }
 
     #[inline]
     pub fn as_queue(self) -> Option<u32> {
-        (self.0 & EXCHANGE == 0).then_some(self.0)
+        (self.0 & EXCHANGE_BIT == 0).then_some(self.0)
     }
 
     #[inline]
     pub fn as_exchange(self) -> Option<u32> {
-        (self.0 & EXCHANGE != 0).then_some(self.0 & !EXCHANGE)
+        (self.0 & EXCHANGE_BIT != 0).then_some(self.0 & !EXCHANGE_BIT)
     }
 }
 
@@ -51,13 +51,13 @@ pub(crate) struct Binding {
 
 #[derive(Clone, Copy, Debug)]
 struct Links {
-    before: u32,
-    after: u32,
+    prev: u32,
+    next: u32,
 }
 
 /// Which of a binding's lists.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum List {
+pub(crate) enum BindingList {
     Source,
     Destination,
     /// The exchange type's own.
@@ -66,12 +66,12 @@ pub(crate) enum List {
 
 /// A list's head and length.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Chain {
+pub(crate) struct ListHead {
     pub head: u32,
     pub len: u32,
 }
 
-impl Default for Chain {
+impl Default for ListHead {
     fn default() -> Self {
         Self { head: NONE, len: 0 }
     }
@@ -82,7 +82,7 @@ pub(crate) struct Bindings {
     slab: Slab<Binding>,
     identities: HashTable<u32>,
     /// Tells these numbers from those of another table.
-    numbering: Arc<()>,
+    slab_token: Arc<()>,
 }
 
 impl Bindings {
@@ -96,25 +96,25 @@ impl Bindings {
     }
 
     /// The binding of a number, if there is one.
-    pub fn find_number(&self, number: u32) -> Option<&Binding> {
+    pub fn try_get(&self, number: u32) -> Option<&Binding> {
         self.slab.get(number)
     }
 
     /// All bindings have lower numbers.
-    pub fn numbers(&self) -> u32 {
+    pub fn slot_bound(&self) -> u32 {
         self.slab.end()
     }
 
     /// The same as long as bindings keep their numbers.
-    pub fn numbering(&self) -> &Arc<()> {
-        &self.numbering
+    pub fn slab_token(&self) -> &Arc<()> {
+        &self.slab_token
     }
 
     /// Adds a binding that is not there yet (see [`Self::find`]); it is on no list yet.
     pub fn insert(&mut self, source: u32, destination: End, key: Symbol, arguments: Symbol) -> u32 {
         let unlinked = Links {
-            before: NONE,
-            after: NONE,
+            prev: NONE,
+            next: NONE,
         };
         let number = self.slab.insert(Binding {
             source,
@@ -125,8 +125,8 @@ impl Bindings {
         });
         let slab = &self.slab;
         self.identities
-            .insert_unique(identity(&slab[number]), number, |known| {
-                identity(&slab[*known])
+            .insert_unique(identity(&slab[number]), number, |candidate| {
+                identity(&slab[*candidate])
             });
         number
     }
@@ -136,7 +136,7 @@ impl Bindings {
         let binding = self.slab.remove(number);
         match self
             .identities
-            .find_entry(identity(&binding), |known| *known == number)
+            .find_entry(identity(&binding), |candidate| *candidate == number)
         {
             Ok(found) => {
                 found.remove();
@@ -153,58 +153,61 @@ impl Bindings {
         key: Symbol,
         arguments: Symbol,
     ) -> Option<u32> {
-        let wanted = identity_of(source, destination, key, arguments);
-        let is_it = |known: &u32| {
-            let binding = &self.slab[*known];
+        let identity_hash = identity_of(source, destination, key, arguments);
+        let is_match = |candidate: &u32| {
+            let binding = &self.slab[*candidate];
             binding.source == source
                 && binding.destination == destination
                 && binding.key == key
                 && binding.arguments == arguments
         };
-        self.identities.find(wanted, is_it).copied()
+        self.identities.find(identity_hash, is_match).copied()
     }
 
-    pub fn link(&mut self, list: List, head: &mut u32, number: u32) {
+    pub fn link(&mut self, list: BindingList, head: &mut u32, number: u32) {
         let after = *head;
         self.slab[number].links[list as usize] = Links {
-            before: NONE,
-            after,
+            prev: NONE,
+            next: after,
         };
         if after != NONE {
-            self.slab[after].links[list as usize].before = number;
+            self.slab[after].links[list as usize].prev = number;
         }
         *head = number;
     }
 
-    pub fn unlink(&mut self, list: List, head: &mut u32, number: u32) {
-        let Links { before, after } = self.slab[number].links[list as usize];
+    pub fn unlink(&mut self, list: BindingList, head: &mut u32, number: u32) {
+        let Links {
+            prev: before,
+            next: after,
+        } = self.slab[number].links[list as usize];
         if before == NONE {
             debug_assert_eq!(*head, number);
             *head = after;
         } else {
-            self.slab[before].links[list as usize].after = after;
+            self.slab[before].links[list as usize].next = after;
         }
         if after != NONE {
-            self.slab[after].links[list as usize].before = before;
+            self.slab[after].links[list as usize].prev = before;
         }
     }
 
-    pub fn iter(&self, list: List, head: u32) -> impl Iterator<Item = u32> + '_ {
+    pub fn iter(&self, list: BindingList, head: u32) -> impl Iterator<Item = u32> + '_ {
         let mut next = head;
         std::iter::from_fn(move || {
             let number = next;
-            next = self.slab.get(number)?.links[list as usize].after;
+            next = self.slab.get(number)?.links[list as usize].next;
             Some(number)
         })
     }
 
     /// For exchange types that keep no chain: a number of their own with the binding, in place of the links.
-    pub fn set_mark(&mut self, number: u32, mark: u32) {
-        self.slab[number].links[List::Match as usize].after = mark;
+    pub fn set_matcher_data(&mut self, number: u32, data: u32) {
+        self.slab[number].links[BindingList::Match as usize].next = data;
     }
 
-    pub fn mark(&self, number: u32) -> u32 {
-        self.slab[number].links[List::Match as usize].after
+    pub fn matcher_data(&self, number: u32) -> u32 {
+        self.slab[number].links[BindingList::Match as usize].next
     }
 }
 
@@ -226,13 +229,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_keep_together_whatever_is_taken_out() {
+    fn list_stays_linked_after_any_removal() {
         let mut bindings = Bindings::default();
         let mut head = NONE;
         let numbers: Vec<u32> = (0..4)
             .map(|key| {
                 let number = bindings.insert(0, End::queue(1), Symbol(key), Symbol(9));
-                bindings.link(List::Source, &mut head, number);
+                bindings.link(BindingList::Source, &mut head, number);
                 number
             })
             .collect();
@@ -244,12 +247,12 @@ mod tests {
             bindings.find(0, End::exchange(1), Symbol(2), Symbol(9)),
             None
         );
-        for gone in [1, 3, 0, 2] {
-            bindings.unlink(List::Source, &mut head, numbers[gone]);
-            bindings.remove(numbers[gone]);
-            let left: Vec<u32> = bindings.iter(List::Source, head).collect();
-            assert_eq!(left.len(), bindings.len());
-            assert!(!left.contains(&numbers[gone]));
+        for removed in [1, 3, 0, 2] {
+            bindings.unlink(BindingList::Source, &mut head, numbers[removed]);
+            bindings.remove(numbers[removed]);
+            let remaining: Vec<u32> = bindings.iter(BindingList::Source, head).collect();
+            assert_eq!(remaining.len(), bindings.len());
+            assert!(!remaining.contains(&numbers[removed]));
         }
         assert_eq!(head, NONE);
     }

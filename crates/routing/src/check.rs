@@ -14,30 +14,30 @@ use crate::text;
 use crate::view::QueueView;
 use std::borrow::Cow;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
-use warren_model::{Outcome, Refusal, SessionId};
+use warren_model::{CommandOutcome, Refusal, SessionId};
 
 /// Names that clients do not give.
-const RESERVED: &str = "amq.";
+const RESERVED_PREFIX: &str = "amq.";
 
 /// The effect that a command would have on this table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Check {
+pub enum CheckResult {
     /// Nothing: things are as asked already. Carries the answer that the command would give.
-    Equivalent(Outcome),
+    Equivalent(CommandOutcome),
     /// It would succeed and change the table.
     New,
     /// It would be refused.
     Refused(Refusal),
 }
 
-impl Check {
+impl CheckResult {
     pub(crate) fn from(result: Result<Self, Refusal>) -> Self {
         result.unwrap_or_else(Self::Refused)
     }
 }
 
 /// The two ends of a binding, as far as they exist.
-pub(crate) struct Ends {
+pub(crate) struct BindingEnds {
     pub source: Option<u32>,
     pub destination: Option<End>,
 }
@@ -76,7 +76,7 @@ pub fn check_not_default(exchange: &str) -> Result<(), Refusal> {
 /// 403 for the default exchange and those that begin with `amq.`.
 pub fn check_exchange_deletion(vhost: &str, name: &str) -> Result<(), Refusal> {
     check_not_default(name)?;
-    if name.starts_with(RESERVED) {
+    if name.starts_with(RESERVED_PREFIX) {
         return Err(text::system_exchange(vhost, name));
     }
     Ok(())
@@ -88,19 +88,19 @@ pub fn check_exchange_deletion(vhost: &str, name: &str) -> Result<(), Refusal> {
 /// # Errors
 /// 403 for names that begin with `amq.` and were not made by the server for this declaration.
 pub fn check_queue_declared(declare: &DeclareQueue) -> Result<(), Refusal> {
-    if declare.name.starts_with(RESERVED) && !declare.server_named {
+    if declare.name.starts_with(RESERVED_PREFIX) && !declare.server_named {
         return Err(text::reserved("queue", &declare.name));
     }
     Ok(())
 }
 
 /// The key of the record that an exchange has, if it is there.
-pub fn exchange_record(vhost: &str, name: &str) -> Vec<u8> {
+pub fn exchange_record_key(vhost: &str, name: &str) -> Vec<u8> {
     record::exchange_key(vhost, name)
 }
 
 /// The key of the record that a queue has, if it is there.
-pub fn queue_record(vhost: &str, name: &str) -> Vec<u8> {
+pub fn queue_record_key(vhost: &str, name: &str) -> Vec<u8> {
     record::queue_key(vhost, name)
 }
 
@@ -108,7 +108,7 @@ pub fn queue_record(vhost: &str, name: &str) -> Vec<u8> {
 ///
 /// # Errors
 /// When its arguments cannot be read.
-pub fn binding_record(binding: &Binding) -> Result<Vec<u8>, Refusal> {
+pub fn binding_record_key(binding: &Binding) -> Result<Vec<u8>, Refusal> {
     let (to_exchange, destination) = match &binding.destination {
         Destination::Exchange(name) => (true, name),
         Destination::Queue(name) => (false, name),
@@ -125,11 +125,11 @@ pub fn binding_record(binding: &Binding) -> Result<Vec<u8>, Refusal> {
 
 impl Table {
     /// The effect that declaring an exchange would have.
-    pub fn check_exchange(&self, declare: &DeclareExchange) -> Check {
-        Check::from(self.try_exchange(declare))
+    pub fn check_exchange(&self, declare: &DeclareExchange) -> CheckResult {
+        CheckResult::from(self.try_check_exchange(declare))
     }
 
-    fn try_exchange(&self, declare: &DeclareExchange) -> Result<Check, Refusal> {
+    fn try_check_exchange(&self, declare: &DeclareExchange) -> Result<CheckResult, Refusal> {
         let DeclareExchange {
             vhost,
             name,
@@ -141,12 +141,12 @@ impl Table {
         } = declare;
         let number = self.vhost(vhost)?;
         // Nodes of older releases refuse it, and all have to agree.
-        if kind == crate::DELAYED && self.level() < warren_model::Level::QUEUE_RULES {
+        if kind == crate::DELAYED && self.level() < warren_model::FeatureLevel::QUEUE_SETTINGS {
             return Err(unknown_type(kind));
         }
         check_exchange_declared(declare)?;
         let Some(slot) = self.find_exchange(number, name.as_bytes()) else {
-            if name.starts_with(RESERVED) {
+            if name.starts_with(RESERVED_PREFIX) {
                 return Err(text::reserved("exchange", name));
             }
             return Exchange::new(
@@ -157,27 +157,27 @@ impl Table {
                 arguments,
                 vhost,
             )
-            .map(|_| Check::New);
+            .map(|_| CheckResult::New);
         };
-        let known = &self.exchanges[slot];
-        let described = text::exchange(vhost, name);
-        same_field("type", &described, kind.as_str(), known.matcher.name())?;
-        same_field("durable", &described, *durable, known.durable)?;
-        same_field("auto_delete", &described, *auto_delete, known.auto_delete)?;
-        same_field("internal", &described, *internal, known.internal)?;
-        same_arguments(
+        let existing = &self.exchanges[slot];
+        let resource = text::exchange(vhost, name);
+        check_field_equivalent("type", &resource, kind.as_str(), existing.matcher.name())?;
+        check_field_equivalent("durable", &resource, *durable, existing.durable)?;
+        check_field_equivalent("auto_delete", &resource, *auto_delete, existing.auto_delete)?;
+        check_field_equivalent("internal", &resource, *internal, existing.internal)?;
+        check_arguments_equivalent(
             &["alternate-exchange"],
-            &described,
+            &resource,
             arguments,
-            &known.arguments,
+            &existing.arguments,
         )?;
-        Ok(Check::Equivalent(Outcome::Done))
+        Ok(CheckResult::Equivalent(CommandOutcome::Done))
     }
 
     /// The effect that declaring a queue would have. Whether its place is still good is not looked
     /// at.
-    pub fn check_queue(&self, declare: &DeclareQueue) -> Check {
-        Check::from(self.try_queue(&self.with_default_type(declare)))
+    pub fn check_queue(&self, declare: &DeclareQueue) -> CheckResult {
+        CheckResult::from(self.try_check_queue(&self.with_default_type(declare)))
     }
 
     /// Whether the server may make up the name of such a queue: not of a quorum queue, as in RabbitMQ. Sessions ask before they propose; `apply` does not,
@@ -198,15 +198,15 @@ impl Table {
     ///
     /// # Errors
     /// 406 for a new queue with a value that nothing obeys, if nothing else is wrong with it.
-    pub fn check_obeyed(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
-        match queue_arguments::check_obeyed(declare) {
-            Err(refusal) if self.check_queue(declare) == Check::New => Err(refusal),
+    pub fn check_supported_values(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
+        match queue_arguments::check_supported_values(declare) {
+            Err(refusal) if self.check_queue(declare) == CheckResult::New => Err(refusal),
             Err(_) | Ok(()) => Ok(()),
         }
     }
 
     /// The declaration names its type already, if it has to.
-    pub(crate) fn try_queue(&self, declare: &DeclareQueue) -> Result<Check, Refusal> {
+    pub(crate) fn try_check_queue(&self, declare: &DeclareQueue) -> Result<CheckResult, Refusal> {
         let DeclareQueue {
             vhost,
             name,
@@ -216,42 +216,42 @@ impl Table {
             server_named: _,
             arguments,
             session,
-            place: _,
+            location: _,
         } = declare;
         let number = self.vhost(vhost)?;
         check_queue_declared(declare)?;
         let Some(slot) = self.find_queue(number, name.as_bytes()) else {
             self.check_queue_limit(number, name)?;
             queue_arguments::check(declare, self.level())?;
-            return Ok(Check::New);
+            return Ok(CheckResult::New);
         };
-        let known = &self.queues[slot];
-        if known.exclusive != exclusive.then_some(*session) {
+        let existing = &self.queues[slot];
+        if existing.exclusive != exclusive.then_some(*session) {
             return Err(text::locked(vhost, name));
         }
-        let described = text::queue(vhost, name);
-        same_field("durable", &described, *durable, known.durable)?;
-        same_field("auto_delete", &described, *auto_delete, known.auto_delete)?;
-        same_arguments(
-            &queue_arguments::compared(&known.arguments, self.level()),
-            &described,
+        let resource = text::queue(vhost, name);
+        check_field_equivalent("durable", &resource, *durable, existing.durable)?;
+        check_field_equivalent("auto_delete", &resource, *auto_delete, existing.auto_delete)?;
+        check_arguments_equivalent(
+            &queue_arguments::compared_arguments(&existing.arguments, self.level()),
+            &resource,
             arguments,
-            &known.arguments,
+            &existing.arguments,
         )?;
-        Ok(Check::Equivalent(Outcome::Queue {
-            id: known.id,
-            place: known.place,
+        Ok(CheckResult::Equivalent(CommandOutcome::Queue {
+            id: existing.id,
+            location: existing.place,
             created: false,
         }))
     }
 
     /// The effect that queue.bind or exchange.bind would have.
-    pub fn check_bind(&self, binding: &Binding) -> Check {
-        Check::from(self.try_bind(binding))
+    pub fn check_bind(&self, binding: &Binding) -> CheckResult {
+        CheckResult::from(self.try_check_bind(binding))
     }
 
-    fn try_bind(&self, binding: &Binding) -> Result<Check, Refusal> {
-        let ends = self.ends(binding)?;
+    fn try_check_bind(&self, binding: &Binding) -> Result<CheckResult, Refusal> {
+        let ends = self.resolve_ends(binding)?;
         let Some(source) = ends.source else {
             return Err(text::no_exchange(&binding.vhost, &binding.source));
         };
@@ -265,22 +265,22 @@ impl Table {
             .matcher
             .check_binding(&binding.key, arguments::parse(&binding.arguments)?)?;
         match self.find_binding(binding)? {
-            Some(_) => Ok(Check::Equivalent(Outcome::Done)),
-            None => Ok(Check::New),
+            Some(_) => Ok(CheckResult::Equivalent(CommandOutcome::Done)),
+            None => Ok(CheckResult::New),
         }
     }
 
     /// The effect that queue.unbind or exchange.unbind would have. An absent binding needs no
     /// unbinding: missing ends are no error.
-    pub fn check_unbind(&self, binding: &Binding) -> Check {
-        Check::from(self.find_binding(binding).map(|known| match known {
-            Some(_) => Check::New,
-            None => Check::Equivalent(Outcome::Done),
+    pub fn check_unbind(&self, binding: &Binding) -> CheckResult {
+        CheckResult::from(self.find_binding(binding).map(|existing| match existing {
+            Some(_) => CheckResult::New,
+            None => CheckResult::Equivalent(CommandOutcome::Done),
         }))
     }
 
     /// Both ends of a binding, after the checks that binding and unbinding share.
-    pub(crate) fn ends(&self, binding: &Binding) -> Result<Ends, Refusal> {
+    pub(crate) fn resolve_ends(&self, binding: &Binding) -> Result<BindingEnds, Refusal> {
         let vhost = self.vhost(&binding.vhost)?;
         let destination = match &binding.destination {
             Destination::Queue(name) => self.find_queue(vhost, name.as_bytes()).map(End::queue),
@@ -291,10 +291,10 @@ impl Table {
             }
         };
         if let Some(slot) = destination.and_then(End::as_queue) {
-            self.queues[slot].check_lock(&binding.vhost, binding.session)?;
+            self.queues[slot].check_exclusive_owner(&binding.vhost, binding.session)?;
         }
         check_not_default(&binding.source)?;
-        Ok(Ends {
+        Ok(BindingEnds {
             source: self.find_exchange(vhost, binding.source.as_bytes()),
             destination,
         })
@@ -314,7 +314,7 @@ impl Table {
         let slot = self
             .find_queue(number, name.as_bytes())
             .ok_or_else(|| text::no_queue(vhost, name))?;
-        self.queues[slot].check_lock(vhost, session)?;
+        self.queues[slot].check_exclusive_owner(vhost, session)?;
         Ok(self.queue_view(slot))
     }
 
@@ -332,7 +332,7 @@ impl Table {
 }
 
 impl Queue {
-    fn check_lock(&self, vhost: &str, session: SessionId) -> Result<(), Refusal> {
+    fn check_exclusive_owner(&self, vhost: &str, session: SessionId) -> Result<(), Refusal> {
         match self.exclusive {
             Some(owner) if owner != session => Err(text::locked(vhost, &self.name)),
             Some(_) | None => Ok(()),
@@ -340,7 +340,7 @@ impl Queue {
     }
 }
 
-fn same_field<T: PartialEq + std::fmt::Display>(
+fn check_field_equivalent<T: PartialEq + std::fmt::Display>(
     argument: &str,
     resource: &str,
     received: T,
@@ -357,7 +357,7 @@ fn same_field<T: PartialEq + std::fmt::Display>(
     ))
 }
 
-fn same_arguments(
+fn check_arguments_equivalent(
     compared: &[&str],
     resource: &str,
     received: &[u8],
@@ -368,15 +368,15 @@ fn same_arguments(
         let (received, current) = (received.get(argument), current.get(argument));
         let same = match (&received, &current) {
             (None, None) => true,
-            (Some(received), Some(current)) => arguments::same(received, current),
+            (Some(received), Some(current)) => arguments::equivalent(received, current),
             (Some(one), None) | (None, Some(one)) => {
                 *argument == queue_arguments::TYPE && queue_arguments::is_default_type(one)
             }
         };
         if !same {
             let (received, current) = (
-                arguments::shown_with_type(received.as_ref()),
-                arguments::shown_with_type(current.as_ref()),
+                arguments::format_value_with_type(received.as_ref()),
+                arguments::format_value_with_type(current.as_ref()),
             );
             return Err(text::inequivalent(argument, resource, &received, &current));
         }

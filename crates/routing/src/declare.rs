@@ -1,9 +1,9 @@
 //! Declaring, binding and the like: each asks its check first and records what is new.
 
-use crate::apply::{Applied, Event};
+use crate::apply::{ApplyOutput, TableEvent};
 use crate::arguments;
-use crate::bindings::{Chain, End, List};
-use crate::check::Check;
+use crate::bindings::{BindingList, End, ListHead};
+use crate::check::CheckResult;
 use crate::exchange::{Exchange, Matcher, NewBinding, PREDECLARED, Store};
 use crate::limits::Limits;
 use crate::names::Symbol;
@@ -16,12 +16,16 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use warren_model::command::{
-    Binding, DeclareExchange, DeclareQueue, Permission, Place, User, VhostDetails,
+    Binding, DeclareExchange, DeclareQueue, Permission, QueueLocation, User, VhostDetails,
 };
-use warren_model::{Outcome, QueueId, Refusal};
+use warren_model::{CommandOutcome, QueueId, Refusal};
 
 impl Table {
-    pub(crate) fn put_vhost(&mut self, name: &str, applied: &mut Applied) -> Result<(), Refusal> {
+    pub(crate) fn put_vhost(
+        &mut self,
+        name: &str,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
         if self.find_vhost(name).is_some() {
             return Ok(());
         }
@@ -29,7 +33,7 @@ impl Table {
         self.put(applied, record::vhost_key(name), record::vhost_value());
         for (exchange, kind) in PREDECLARED {
             let exchange = Exchange::new(vhost, exchange, kind, [true, false, false], b"", name)?;
-            self.record_exchange(exchange, applied);
+            self.insert_exchange(exchange, applied);
         }
         Ok(())
     }
@@ -48,20 +52,28 @@ impl Table {
         vhost
     }
 
-    pub(crate) fn put_user(&mut self, user: &User, applied: &mut Applied) -> Result<(), Refusal> {
+    pub(crate) fn put_user(
+        &mut self,
+        user: &User,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
         let (key, value) = (record::user_key(&user.name), record::user_value(user));
         match self.users.insert(user.name.clone(), user.clone()) {
             Some(before) if before == *user => return Ok(()),
             Some(before) => self.replace(applied, key, &record::user_value(&before), value),
             None => self.put(applied, key, value),
         }
-        applied.events.push(Event::UserChanged {
+        applied.events.push(TableEvent::UserChanged {
             name: user.name.clone(),
         });
         Ok(())
     }
 
-    pub(crate) fn delete_user(&mut self, name: &str, applied: &mut Applied) -> Result<(), Refusal> {
+    pub(crate) fn delete_user(
+        &mut self,
+        name: &str,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
         let Some(user) = self.users.remove(name) else {
             return Ok(());
         };
@@ -80,7 +92,7 @@ impl Table {
         }
         self.drop_topic_permissions(Some(name), None, applied);
         self.erase_user_limits(name, applied);
-        applied.events.push(Event::UserDeleted {
+        applied.events.push(TableEvent::UserDeleted {
             name: name.to_owned(),
         });
         Ok(())
@@ -89,7 +101,7 @@ impl Table {
     pub(crate) fn set_permission(
         &mut self,
         permission: &Permission,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         self.vhost(&permission.vhost)?;
         if !self.users.contains_key(&permission.user) {
@@ -105,7 +117,7 @@ impl Table {
             Some(before) => self.replace(applied, key, &record::permission_value(&before), value),
             None => self.put(applied, key, value),
         }
-        applied.events.push(Event::UserChanged {
+        applied.events.push(TableEvent::UserChanged {
             name: permission.user.clone(),
         });
         Ok(())
@@ -115,7 +127,7 @@ impl Table {
         &mut self,
         user: &str,
         vhost: &str,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let Some(by_vhost) = self.permissions.get_mut(user) else {
             return Ok(());
@@ -131,7 +143,7 @@ impl Table {
             record::permission_key(user, vhost),
             &record::permission_value(&before),
         );
-        applied.events.push(Event::UserChanged {
+        applied.events.push(TableEvent::UserChanged {
             name: user.to_owned(),
         });
         Ok(())
@@ -140,12 +152,12 @@ impl Table {
     pub(crate) fn declare_exchange(
         &mut self,
         declare: &DeclareExchange,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         match self.check_exchange(declare) {
-            Check::Equivalent(_) => Ok(()),
-            Check::Refused(refusal) => Err(refusal),
-            Check::New => {
+            CheckResult::Equivalent(_) => Ok(()),
+            CheckResult::Refused(refusal) => Err(refusal),
+            CheckResult::New => {
                 let vhost = self.vhost(&declare.vhost)?;
                 let flags = [declare.durable, declare.auto_delete, declare.internal];
                 let exchange = Exchange::new(
@@ -156,13 +168,13 @@ impl Table {
                     &declare.arguments,
                     &declare.vhost,
                 )?;
-                self.record_exchange(exchange, applied);
+                self.insert_exchange(exchange, applied);
                 Ok(())
             }
         }
     }
 
-    fn record_exchange(&mut self, exchange: Exchange, applied: &mut Applied) {
+    fn insert_exchange(&mut self, exchange: Exchange, applied: &mut ApplyOutput) {
         let key = record::exchange_key(self.vhost_name(exchange.vhost), &exchange.name);
         self.put(applied, key, exchange.to_value());
         self.index_exchange(exchange);
@@ -172,20 +184,20 @@ impl Table {
         &mut self,
         id: QueueId,
         declare: &DeclareQueue,
-        applied: &mut Applied,
-    ) -> Result<Outcome, Refusal> {
+        applied: &mut ApplyOutput,
+    ) -> Result<CommandOutcome, Refusal> {
         let declare = &*self.with_default_type(declare);
-        match Check::from(self.try_queue(declare)) {
-            Check::Equivalent(outcome) => return Ok(outcome),
-            Check::Refused(refusal) => return Err(refusal),
-            Check::New => {}
+        match CheckResult::from(self.try_check_queue(declare)) {
+            CheckResult::Equivalent(outcome) => return Ok(outcome),
+            CheckResult::Refused(refusal) => return Err(refusal),
+            CheckResult::New => {}
         }
-        if !self.can_place(declare) {
-            return Ok(Outcome::Retry);
+        if !self.is_location_available(declare) {
+            return Ok(CommandOutcome::Retry);
         }
         let queue = Queue {
             id,
-            place: declare.place,
+            place: declare.location,
             vhost: self.vhost(&declare.vhost)?,
             name: declare.name.as_str().into(),
             durable: declare.durable,
@@ -193,7 +205,7 @@ impl Table {
             exclusive: declare.exclusive.then_some(declare.session),
             arguments: declare.arguments.as_slice().into(),
             group_size: 0,
-            bound: Chain::default(),
+            incoming: ListHead::default(),
         };
         self.put(
             applied,
@@ -201,35 +213,39 @@ impl Table {
             record::queue_value(&queue.as_record()),
         );
         self.index_queue(queue);
-        applied.events.push(Event::QueueCreated {
+        applied.events.push(TableEvent::QueueCreated {
             id,
-            place: declare.place,
+            place: declare.location,
         });
-        Ok(Outcome::Queue {
+        Ok(CommandOutcome::Queue {
             id,
-            place: declare.place,
+            location: declare.location,
             created: true,
         })
     }
 
     /// Whether the place exists, and somebody will see to it that the queue goes when it has to: an incarnation that has ended takes
     /// nothing along any more.
-    fn can_place(&self, declare: &DeclareQueue) -> bool {
-        let placed = match declare.place {
-            Place::Node(node, incarnation) => self.is_up(node, incarnation),
-            Place::Shard(shard) => self.cluster.is_some_and(|(_, shards)| shard.0 < shards),
+    fn is_location_available(&self, declare: &DeclareQueue) -> bool {
+        let placed = match declare.location {
+            QueueLocation::Node(node, incarnation) => self.is_up(node, incarnation),
+            QueueLocation::Shard(shard) => self.cluster.is_some_and(|(_, shards)| shard.0 < shards),
         };
         placed
             && (!declare.exclusive || self.is_up(declare.session.node, declare.session.incarnation))
     }
 
-    pub(crate) fn bind(&mut self, binding: &Binding, applied: &mut Applied) -> Result<(), Refusal> {
+    pub(crate) fn bind(
+        &mut self,
+        binding: &Binding,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
         match self.check_bind(binding) {
-            Check::Equivalent(_) => return Ok(()),
-            Check::Refused(refusal) => return Err(refusal),
-            Check::New => {}
+            CheckResult::Equivalent(_) => return Ok(()),
+            CheckResult::Refused(refusal) => return Err(refusal),
+            CheckResult::New => {}
         }
-        let ends = self.ends(binding)?;
+        let ends = self.resolve_ends(binding)?;
         let (Some(source), Some(destination)) = (ends.source, ends.destination) else {
             return Err(text::no_exchange(&binding.vhost, &binding.source));
         };
@@ -243,12 +259,12 @@ impl Table {
     pub(crate) fn unbind(
         &mut self,
         binding: &Binding,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         match self.check_unbind(binding) {
-            Check::Equivalent(_) => return Ok(()),
-            Check::Refused(refusal) => return Err(refusal),
-            Check::New => {}
+            CheckResult::Equivalent(_) => return Ok(()),
+            CheckResult::Refused(refusal) => return Err(refusal),
+            CheckResult::New => {}
         }
         if let Some(number) = self.find_binding(binding)? {
             let mut unused = Vec::new();
@@ -271,16 +287,17 @@ impl Table {
         let number = self
             .bindings
             .insert(source, destination, key_symbol, arguments_symbol);
-        let destination_name = Arc::clone(self.end_name(destination));
-        let bound = self.bound_mut(destination);
+        let destination_name = Arc::clone(self.destination_name(destination));
+        let bound = self.incoming_mut(destination);
         bound.len += 1;
         let mut head = bound.head;
-        self.bindings.link(List::Destination, &mut head, number);
-        self.bound_mut(destination).head = head;
-        let exchange = &mut self.exchanges[source];
-        exchange.sources.len += 1;
         self.bindings
-            .link(List::Source, &mut exchange.sources.head, number);
+            .link(BindingList::Destination, &mut head, number);
+        self.incoming_mut(destination).head = head;
+        let exchange = &mut self.exchanges[source];
+        exchange.outgoing.len += 1;
+        self.bindings
+            .link(BindingList::Source, &mut exchange.outgoing.head, number);
         let added = NewBinding {
             number,
             destination,
@@ -300,7 +317,7 @@ impl Table {
     }
 
     pub(crate) fn find_binding(&self, binding: &Binding) -> Result<Option<u32>, Refusal> {
-        let ends = self.ends(binding)?;
+        let ends = self.resolve_ends(binding)?;
         let (Some(source), Some(destination)) = (ends.source, ends.destination) else {
             return Ok(None);
         };
@@ -320,7 +337,7 @@ impl Table {
             vhost: Cow::Borrowed(self.vhost_name(source.vhost)),
             source: Cow::Borrowed(&source.name),
             to_exchange: binding.destination.as_exchange().is_some(),
-            destination: Cow::Borrowed(self.end_name(binding.destination)),
+            destination: Cow::Borrowed(self.destination_name(binding.destination)),
             key: Cow::Borrowed(self.names.get(binding.key)),
             arguments: Cow::Borrowed(self.symbol_bytes(binding.arguments)),
         })
@@ -342,7 +359,7 @@ impl Exchange {
         vhost_name: &str,
     ) -> Result<Self, Refusal> {
         let arguments = arguments::parse(raw)?;
-        let described = text::exchange(vhost_name, name);
+        let resource = text::exchange(vhost_name, name);
         let alternate = match arguments.get("alternate-exchange") {
             None => None,
             Some(value) => match arguments::as_text(&value) {
@@ -350,12 +367,12 @@ impl Exchange {
                 None => {
                     let kind = value.type_name();
                     return Err(Refusal::precondition_failed(format!(
-                        "invalid type '{kind}' for arg 'alternate-exchange' in {described}"
+                        "invalid type '{kind}' for arg 'alternate-exchange' in {resource}"
                     )));
                 }
             },
         };
-        let matcher = Matcher::new(kind, arguments, &described)
+        let matcher = Matcher::new(kind, arguments, &resource)
             .ok_or_else(|| crate::check::unknown_type(kind))??;
         let [durable, auto_delete, internal] = flags;
         Ok(Self {
@@ -367,8 +384,8 @@ impl Exchange {
             arguments: raw.into(),
             alternate,
             policy_alternate: None,
-            sources: Chain::default(),
-            bound: Chain::default(),
+            outgoing: ListHead::default(),
+            incoming: ListHead::default(),
             matcher,
         })
     }

@@ -2,8 +2,8 @@
 //!
 //! Cost: in proportion to what is deleted. Deleting a queue walks its own list of bindings, never the exchanges'.
 
-use crate::apply::{Applied, Event};
-use crate::bindings::{End, List};
+use crate::apply::{ApplyOutput, TableEvent};
+use crate::bindings::{BindingList, End};
 use crate::check::check_exchange_deletion;
 use crate::exchange::Store;
 use crate::record;
@@ -12,7 +12,7 @@ use crate::table::Table;
 use crate::text;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use warren_model::{Outcome, QueueId, Refusal, SessionId};
+use warren_model::{CommandOutcome, QueueId, Refusal, SessionId};
 
 impl Table {
     pub(crate) fn delete_queue_command(
@@ -21,24 +21,24 @@ impl Table {
         name: &str,
         only: Option<QueueId>,
         session: SessionId,
-        applied: &mut Applied,
-    ) -> Result<Outcome, Refusal> {
+        applied: &mut ApplyOutput,
+    ) -> Result<CommandOutcome, Refusal> {
         let number = self.vhost(vhost)?;
         let Some(slot) = self.find_queue(number, name.as_bytes()) else {
-            return Ok(Outcome::Done);
+            return Ok(CommandOutcome::Done);
         };
         let queue = &self.queues[slot];
         if only.is_some_and(|only| only != queue.id) {
-            return Ok(Outcome::Done);
+            return Ok(CommandOutcome::Done);
         }
         // The owner's node itself may clean up (last consumer gone, expired) the one life of a queue that it means.
         let housekeeping = session.number == 0 && only.is_some();
         if !housekeeping && queue.exclusive.is_some_and(|owner| owner != session) {
             return Err(text::locked(vhost, name));
         }
-        let outcome = Outcome::Queue {
+        let outcome = CommandOutcome::Queue {
             id: queue.id,
-            place: queue.place,
+            location: queue.place,
             created: false,
         };
         self.delete_queues(&[queue.id], applied);
@@ -50,14 +50,14 @@ impl Table {
         vhost: &str,
         name: &str,
         if_unused: bool,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let number = self.vhost(vhost)?;
         check_exchange_deletion(vhost, name)?;
         let Some(slot) = self.find_exchange(number, name.as_bytes()) else {
             return Ok(());
         };
-        if if_unused && self.exchanges[slot].sources.len > 0 {
+        if if_unused && self.exchanges[slot].outgoing.len > 0 {
             return Err(Refusal::precondition_failed(format!(
                 "{} in use",
                 text::exchange(vhost, name)
@@ -70,7 +70,7 @@ impl Table {
     pub(crate) fn delete_vhost(
         &mut self,
         name: &str,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let Some(vhost) = self.find_vhost(name) else {
             return Ok(());
@@ -101,20 +101,20 @@ impl Table {
         self.vhosts.remove(vhost);
         self.vhost_numbers.remove(name);
         self.erase(applied, record::vhost_key(name), &record::vhost_value());
-        applied.events.push(Event::VhostDeleted {
+        applied.events.push(TableEvent::VhostDeleted {
             name: name.to_owned(),
         });
         Ok(())
     }
 
     /// Deletes queues in the order given; ids that are not known are passed over.
-    pub(crate) fn delete_queues(&mut self, ids: &[QueueId], applied: &mut Applied) {
+    pub(crate) fn delete_queues(&mut self, ids: &[QueueId], applied: &mut ApplyOutput) {
         for id in ids {
             let Some(slot) = self.find_queue_id(*id) else {
                 continue;
             };
             let mut unused = Vec::new();
-            while let Some(binding) = first(self.queues[slot].bound.head) {
+            while let Some(binding) = first(self.queues[slot].incoming.head) {
                 self.drop_binding(binding, &mut unused, applied);
             }
             let queue = self.unindex_queue(slot);
@@ -125,7 +125,7 @@ impl Table {
                 record::queue_key(&vhost, &name),
                 &record::queue_value(&queue.as_record()),
             );
-            applied.events.push(Event::QueueDeleted {
+            applied.events.push(TableEvent::QueueDeleted {
                 id: queue.id,
                 vhost,
                 name,
@@ -135,7 +135,7 @@ impl Table {
         }
     }
 
-    pub(crate) fn delete_exchange(&mut self, slot: u32, applied: &mut Applied) {
+    pub(crate) fn delete_exchange(&mut self, slot: u32, applied: &mut ApplyOutput) {
         let mut unused = Vec::new();
         self.delete_one_exchange(slot, &mut unused, applied);
         self.delete_unused(unused, applied);
@@ -144,7 +144,7 @@ impl Table {
     /// Deletes the auto-delete exchanges of a virtual host that lost their last binding, and what that leaves unused in turn.
     ///
     /// By name, since the bindings of a table that was restored are in another order than those of one that has grown, and all nodes must tell the same events.
-    pub(crate) fn delete_unused(&mut self, mut unused: Vec<u32>, applied: &mut Applied) {
+    pub(crate) fn delete_unused(&mut self, mut unused: Vec<u32>, applied: &mut ApplyOutput) {
         let mut by_name = BTreeMap::new();
         loop {
             // Nothing is created meanwhile, so a slot that is used still holds the exchange that was meant.
@@ -160,11 +160,11 @@ impl Table {
         }
     }
 
-    fn delete_one_exchange(&mut self, slot: u32, unused: &mut Vec<u32>, applied: &mut Applied) {
-        while let Some(binding) = first(self.exchanges[slot].sources.head) {
+    fn delete_one_exchange(&mut self, slot: u32, unused: &mut Vec<u32>, applied: &mut ApplyOutput) {
+        while let Some(binding) = first(self.exchanges[slot].outgoing.head) {
             self.drop_binding(binding, unused, applied);
         }
-        while let Some(binding) = first(self.exchanges[slot].bound.head) {
+        while let Some(binding) = first(self.exchanges[slot].incoming.head) {
             self.drop_binding(binding, unused, applied);
         }
         let exchange = self.unindex_exchange(slot);
@@ -174,7 +174,7 @@ impl Table {
             record::exchange_key(&vhost, &exchange.name),
             &exchange.to_value(),
         );
-        applied.events.push(Event::ExchangeDeleted {
+        applied.events.push(TableEvent::ExchangeDeleted {
             vhost,
             name: exchange.name.to_string(),
         });
@@ -185,7 +185,7 @@ impl Table {
         &mut self,
         number: u32,
         unused: &mut Vec<u32>,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) {
         let key = self.binding_record_key(number);
         self.erase(applied, key, &record::binding_value());
@@ -202,26 +202,27 @@ impl Table {
             number,
         );
         self.bindings
-            .unlink(List::Source, &mut exchange.sources.head, number);
-        exchange.sources.len -= 1;
-        if exchange.auto_delete && exchange.sources.len == 0 {
+            .unlink(BindingList::Source, &mut exchange.outgoing.head, number);
+        exchange.outgoing.len -= 1;
+        if exchange.auto_delete && exchange.outgoing.len == 0 {
             unused.push(source);
         }
-        let bound = self.bound_mut(destination);
+        let bound = self.incoming_mut(destination);
         bound.len -= 1;
         let mut head = bound.head;
-        self.bindings.unlink(List::Destination, &mut head, number);
-        self.bound_mut(destination).head = head;
+        self.bindings
+            .unlink(BindingList::Destination, &mut head, number);
+        self.incoming_mut(destination).head = head;
         let binding = self.bindings.remove(number);
         self.names.release(binding.key);
         self.names.release(binding.arguments);
     }
 
     /// The list of bindings that lead to a queue or exchange.
-    pub(crate) fn bound_mut(&mut self, end: End) -> &mut crate::bindings::Chain {
+    pub(crate) fn incoming_mut(&mut self, end: End) -> &mut crate::bindings::ListHead {
         match (end.as_queue(), end.as_exchange()) {
-            (Some(queue), _) => &mut self.queues[queue].bound,
-            (None, Some(exchange)) => &mut self.exchanges[exchange].bound,
+            (Some(queue), _) => &mut self.queues[queue].incoming,
+            (None, Some(exchange)) => &mut self.exchanges[exchange].incoming,
             (None, None) => unreachable!("an end is one or the other"),
         }
     }

@@ -1,9 +1,9 @@
 //! A description of a record, for people who compare tables: its kind and its fields by name,
 //! without secrets.
 
-use crate::record::{BadTable, QueueValue, Record};
+use crate::record::{QueueValue, Record, RoutingRecordError};
 use warren_model::NodeId;
-use warren_model::command::Place;
+use warren_model::command::QueueLocation;
 
 /// A record in words.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,11 +20,11 @@ pub struct RecordDescription {
 ///
 /// # Errors
 /// If it is of an unknown version or damaged.
-pub fn describe_record(key: &[u8], value: &[u8]) -> Result<RecordDescription, BadTable> {
-    Ok(described(Record::decode(key, value)?))
+pub fn describe_record(key: &[u8], value: &[u8]) -> Result<RecordDescription, RoutingRecordError> {
+    Ok(describe(Record::decode(key, value)?))
 }
 
-fn described(record: Record<'_>) -> RecordDescription {
+fn describe(record: Record<'_>) -> RecordDescription {
     let mut arguments = None;
     let (kind, fields) = match record {
         Record::Cluster { id, shards } => (
@@ -53,8 +53,8 @@ fn described(record: Record<'_>) -> RecordDescription {
             "shard_placement",
             vec![
                 ("shard", shard.0.to_string()),
-                ("founders", nodes(&placed.founders)),
-                ("replicas", nodes(&placed.replicas)),
+                ("founders", format_nodes(&placed.bootstrap_members)),
+                ("replicas", format_nodes(&placed.replicas)),
             ],
         ),
         Record::Draining(node) => ("draining", vec![("node", node.to_string())]),
@@ -63,14 +63,14 @@ fn described(record: Record<'_>) -> RecordDescription {
             vec![("name", user.name), ("tags", user.tags.join(","))],
         ),
         Record::Vhost(name) => ("vhost", vec![("name", name)]),
-        Record::Permission(known) => (
+        Record::Permission(permission) => (
             "permission",
             vec![
-                ("user", known.user),
-                ("vhost", known.vhost),
-                ("configure", known.configure),
-                ("write", known.write),
-                ("read", known.read),
+                ("user", permission.user),
+                ("vhost", permission.vhost),
+                ("configure", permission.configure),
+                ("write", permission.write),
+                ("read", permission.read),
             ],
         ),
         Record::Exchange {
@@ -80,9 +80,9 @@ fn described(record: Record<'_>) -> RecordDescription {
             durable,
             auto_delete,
             internal,
-            arguments: given,
+            arguments: raw_arguments,
         } => {
-            arguments = Some(given.to_vec());
+            arguments = Some(raw_arguments.to_vec());
             let fields = vec![
                 ("vhost", vhost.into_owned()),
                 ("name", name),
@@ -96,7 +96,7 @@ fn described(record: Record<'_>) -> RecordDescription {
         Record::Queue { vhost, name, queue } => {
             arguments = Some(queue.arguments.to_vec());
             let mut fields = vec![("vhost", vhost.into_owned()), ("name", name)];
-            fields.extend(of_queue(&queue));
+            fields.extend(queue_fields(&queue));
             ("queue", fields)
         }
         Record::Binding(binding) => {
@@ -135,14 +135,14 @@ fn described(record: Record<'_>) -> RecordDescription {
         Record::Global { name, value } => {
             ("global_parameter", vec![("name", name), ("value", value)])
         }
-        Record::TopicPermission(known) => (
+        Record::TopicPermission(permission) => (
             "topic_permission",
             vec![
-                ("user", known.user),
-                ("vhost", known.vhost),
-                ("exchange", known.exchange),
-                ("write", known.write),
-                ("read", known.read),
+                ("user", permission.user),
+                ("vhost", permission.vhost),
+                ("exchange", permission.exchange),
+                ("write", permission.write),
+                ("read", permission.read),
             ],
         ),
         Record::VhostLimits(vhost, limits) => (
@@ -153,15 +153,15 @@ fn described(record: Record<'_>) -> RecordDescription {
             "user_limits",
             vec![("user", user), ("limits", format!("{limits:?}"))],
         ),
-        Record::VhostDetails(vhost, said) => (
+        Record::VhostDetails(vhost, details) => (
             "vhost_details",
             vec![
                 ("vhost", vhost),
-                ("description", said.description),
-                ("tags", said.tags.join(",")),
+                ("description", details.description),
+                ("tags", details.tags.join(",")),
                 (
                     "default_queue_type",
-                    said.default_queue_type.unwrap_or_default(),
+                    details.default_queue_type.unwrap_or_default(),
                 ),
             ],
         ),
@@ -182,10 +182,12 @@ fn described(record: Record<'_>) -> RecordDescription {
     }
 }
 
-fn of_queue(queue: &QueueValue<'_>) -> Vec<(&'static str, String)> {
+fn queue_fields(queue: &QueueValue<'_>) -> Vec<(&'static str, String)> {
     let place = match queue.place {
-        Place::Shard(shard) => format!("shard {}", shard.0),
-        Place::Node(node, incarnation) => format!("node {node}, incarnation {}", incarnation.0),
+        QueueLocation::Shard(shard) => format!("shard {}", shard.0),
+        QueueLocation::Node(node, incarnation) => {
+            format!("node {node}, incarnation {}", incarnation.0)
+        }
     };
     vec![
         ("id", queue.id.0.to_string()),
@@ -196,7 +198,7 @@ fn of_queue(queue: &QueueValue<'_>) -> Vec<(&'static str, String)> {
     ]
 }
 
-fn nodes(nodes: &[NodeId]) -> String {
+fn format_nodes(nodes: &[NodeId]) -> String {
     let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     names.join(",")
 }
@@ -204,12 +206,12 @@ fn nodes(nodes: &[NodeId]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Applied, Table};
+    use crate::{ApplyOutput, Table};
     use warren_model::Command;
     use warren_model::command::{PasswordHashing, User};
 
     #[test]
-    fn every_record_of_a_table_is_described_and_no_hash_is_told() {
+    fn descriptions_cover_all_records_and_omit_password_hashes() {
         let mut table = Table::new();
         let user = User {
             name: "someone".into(),
@@ -218,14 +220,14 @@ mod tests {
             tags: vec!["management".into()],
         };
         let commands = [
-            Command::FoundCluster {
+            Command::BootstrapCluster {
                 cluster: 1,
                 shards: 1,
             },
             Command::PutVhost { name: "v".into() },
             Command::PutUser(user),
         ];
-        table.apply(1, &commands, &mut Applied::default());
+        table.apply(1, &commands, &mut ApplyOutput::default());
         let all: Vec<RecordDescription> = table
             .records()
             .map(|(key, value)| describe_record(&key, &value).unwrap())

@@ -11,7 +11,7 @@ pub(crate) struct Digest([u64; 4]);
 impl Digest {
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         let mut carry = false;
-        for (sum, word) in self.0.iter_mut().zip(record(key, value)) {
+        for (sum, word) in self.0.iter_mut().zip(hash_record(key, value)) {
             let (first, over) = sum.overflowing_add(word);
             let (second, again) = first.overflowing_add(u64::from(carry));
             *sum = second;
@@ -21,7 +21,7 @@ impl Digest {
 
     pub fn remove(&mut self, key: &[u8], value: &[u8]) {
         let mut borrow = false;
-        for (sum, word) in self.0.iter_mut().zip(record(key, value)) {
+        for (sum, word) in self.0.iter_mut().zip(hash_record(key, value)) {
             let (first, under) = sum.overflowing_sub(word);
             let (second, again) = first.overflowing_sub(u64::from(borrow));
             *sum = second;
@@ -39,7 +39,7 @@ impl Digest {
 }
 
 /// BLAKE3 of the key's length (u32, little endian), the key and the value, as four little-endian words.
-fn record(key: &[u8], value: &[u8]) -> [u64; 4] {
+fn hash_record(key: &[u8], value: &[u8]) -> [u64; 4] {
     let mut hasher = blake3::Hasher::new();
     hasher
         .update(&(key.len() as u32).to_le_bytes())
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sum_ignores_order_and_undoes_itself() {
+    fn digest_ignores_order_and_remove_undoes_add() {
         let (mut a, mut b) = (Digest::default(), Digest::default());
         for i in 0..100u8 {
             a.add(&[i], b"x");

@@ -2,32 +2,32 @@
 //!
 //! It asks the matchers binding by binding, which is slow and independent of how routing finds its matches; tests hold the two against each other.
 
-use crate::bindings::{End, List};
+use crate::bindings::{BindingList, End};
 use crate::exchange::{BadProperties, Lookup, Message};
-use crate::route::{Publish, RouteError, Target};
+use crate::route::{Publish, RouteError, RouteTarget};
 use crate::table::Table;
 use warren_model::command::Destination;
 
 /// Why a message goes where it goes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Explanation {
+pub struct RouteExplanation {
     /// Why it cannot be routed at all.
     pub error: Option<RouteError>,
     /// The exchanges visited, in order.
-    pub steps: Vec<Step>,
+    pub steps: Vec<RouteStep>,
     /// The queues that get it, by id, with their names.
-    pub queues: Vec<(Target, String)>,
+    pub queues: Vec<(RouteTarget, String)>,
 }
 
 /// One exchange visited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct RouteStep {
     /// Its name; empty for the default exchange.
     pub exchange: String,
     /// Its type.
     pub kind: &'static str,
     /// How the message came here.
-    pub via: Via,
+    pub via: ReachedVia,
     /// Its bindings, in canonical order. The default exchange has an implicit one for each queue; only those that match are told.
     pub bindings: Vec<BindingExplanation>,
     /// The alternate exchange that it names.
@@ -38,7 +38,7 @@ pub struct Step {
 
 /// How a message came to an exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Via {
+pub enum ReachedVia {
     /// It was published to it.
     Publish,
     /// Over a binding from another exchange.
@@ -70,8 +70,8 @@ pub struct BindingExplanation {
 
 impl Table {
     /// Tells where a message would go and why.
-    pub fn explain(&self, publish: &Publish<'_>) -> Explanation {
-        let mut explanation = Explanation::default();
+    pub fn explain(&self, publish: &Publish<'_>) -> RouteExplanation {
+        let mut explanation = RouteExplanation::default();
         if let Err(error) = self.try_explain(publish, &mut explanation) {
             explanation.error = Some(error);
         }
@@ -82,8 +82,12 @@ impl Table {
         explanation
     }
 
-    fn try_explain(&self, publish: &Publish<'_>, out: &mut Explanation) -> Result<(), RouteError> {
-        let (vhost, first) = self.entrance(publish)?;
+    fn try_explain(
+        &self,
+        publish: &Publish<'_>,
+        out: &mut RouteExplanation,
+    ) -> Result<(), RouteError> {
+        let (vhost, first) = self.resolve_exchange(publish)?;
         let first = match first {
             Some(first) => first,
             None => self
@@ -95,16 +99,16 @@ impl Table {
         };
         let message = Message::new(publish.routing_keys, publish.properties);
         let mut visited = vec![first];
-        let mut waiting = vec![(first, Via::Publish)];
-        while let Some((slot, via)) = waiting.pop() {
+        let mut pending = vec![(first, ReachedVia::Publish)];
+        while let Some((slot, via)) = pending.pop() {
             let exchange = &self.exchanges[slot];
             let (step, ends) = self.explain_exchange(slot, via, &message)?;
             out.steps.push(step);
-            let mut enter = |slot: u32, via: Via| {
+            let mut enter = |slot: u32, via: ReachedVia| {
                 let new = !visited.contains(&slot);
                 if new {
                     visited.push(slot);
-                    waiting.push((slot, via));
+                    pending.push((slot, via));
                 }
                 new
             };
@@ -113,7 +117,7 @@ impl Table {
                     (Some(queue), _) => {
                         let queue = &self.queues[queue];
                         out.queues.push((
-                            Target {
+                            RouteTarget {
                                 id: queue.id,
                                 place: queue.place,
                             },
@@ -123,7 +127,7 @@ impl Table {
                     (None, Some(bound)) => {
                         enter(
                             bound,
-                            Via::Binding {
+                            ReachedVia::Binding {
                                 from: exchange.name.to_string(),
                             },
                         );
@@ -138,7 +142,7 @@ impl Table {
                 (Some(_), Some(alternate))
                     if enter(
                         alternate,
-                        Via::Alternate {
+                        ReachedVia::Alternate {
                             of: exchange.name.to_string(),
                         },
                     ) =>
@@ -157,14 +161,14 @@ impl Table {
     fn explain_exchange(
         &self,
         slot: u32,
-        via: Via,
+        via: ReachedVia,
         message: &Message<'_>,
-    ) -> Result<(Step, Vec<End>), BadProperties> {
+    ) -> Result<(RouteStep, Vec<End>), BadProperties> {
         let exchange = &self.exchanges[slot];
         let lookup = Lookup {
             bindings: &self.bindings,
             names: &self.names,
-            sources: exchange.sources,
+            outgoing: exchange.outgoing,
             message,
         };
         let mut ends = Vec::new();
@@ -173,13 +177,13 @@ impl Table {
             self.route_by_queue_name(exchange.vhost, message.keys, &mut ends);
             bindings.extend(ends.iter().map(|end| BindingExplanation {
                 destination: self.destination(*end),
-                key: self.end_name(*end).as_bytes().to_vec(),
+                key: self.destination_name(*end).as_bytes().to_vec(),
                 arguments: Vec::new(),
                 matched: true,
                 why: "the default exchange routes by queue name".to_owned(),
             }));
         }
-        for number in self.sorted(List::Source, exchange.sources.head) {
+        for number in self.sorted_bindings(BindingList::Source, exchange.outgoing.head) {
             let (matched, why) = exchange.matcher.explain(&lookup, number)?;
             let binding = self.bindings.get(number);
             if matched {
@@ -193,7 +197,7 @@ impl Table {
                 why,
             });
         }
-        let step = Step {
+        let step = RouteStep {
             exchange: exchange.name.to_string(),
             kind: exchange.matcher.name(),
             via,

@@ -4,7 +4,7 @@
 use crate::slab::NONE;
 
 /// Marks the end of a [`NumberSet`]'s linear part.
-const LINEAR: usize = 24;
+const LINEAR_SEARCH_MAX: usize = 24;
 
 /// Finalizer of splitmix64: every input bit reaches every output bit.
 #[inline]
@@ -49,9 +49,9 @@ pub(crate) fn pair(a: u32, b: u32) -> u64 {
 /// The stable hash: 64-bit FNV-1a, then the finalizer of splitmix64. Stored nowhere, but equal on every node and in every release:
 /// changing it moves every key of every x-consistent-hash exchange.
 #[derive(Clone, Copy)]
-pub(crate) struct Stable(u64);
+pub(crate) struct StableHasher(u64);
 
-impl Stable {
+impl StableHasher {
     pub const fn new() -> Self {
         Self(0xcbf2_9ce4_8422_2325)
     }
@@ -83,7 +83,7 @@ impl NumberSet {
     /// Whether it was not there before.
     pub fn insert(&mut self, number: u32) -> bool {
         debug_assert!(number != NONE);
-        if self.list.len() < LINEAR {
+        if self.list.len() < LINEAR_SEARCH_MAX {
             if self.list.contains(&number) {
                 return false;
             }
@@ -92,13 +92,13 @@ impl NumberSet {
         }
         let hasher = |number: &u32| mix(u64::from(*number));
         if self.table.is_empty() {
-            for known in &self.list {
-                self.table.insert_unique(hasher(known), *known, hasher);
+            for member in &self.list {
+                self.table.insert_unique(hasher(member), *member, hasher);
             }
         }
         if self
             .table
-            .find(hasher(&number), |known| *known == number)
+            .find(hasher(&number), |member| *member == number)
             .is_some()
         {
             return false;
@@ -118,9 +118,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stable_hash_never_changes() {
+    fn stable_hash_matches_known_values() {
         let stable = |text: &str| {
-            let mut hash = Stable::new();
+            let mut hash = StableHasher::new();
             hash.write(text.as_bytes());
             hash.finish()
         };
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_set_holds_each_once_short_and_long() {
+    fn number_set_deduplicates_at_any_size() {
         let mut set = NumberSet::default();
         for round in 0..2 {
             for number in 0..200 {

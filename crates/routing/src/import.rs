@@ -6,21 +6,21 @@
 //! told to anybody.
 //! Cost: that of the single commands; beside it a note for each definition that is new.
 
-use crate::apply::Applied;
-use crate::check::Check;
+use crate::apply::ApplyOutput;
+use crate::check::CheckResult;
 use crate::table::Table;
 use warren_model::command::{Binding, TopicPermission};
-use warren_model::{Command, Definition, Outcome, QueueId, Refusal};
+use warren_model::{Command, CommandOutcome, Definition, QueueId, Refusal};
 
 /// The effect that a definition would have on the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Effect {
+pub enum ImportEffect {
     /// Make something new.
-    Creates,
+    Create,
     /// Change what is there.
-    Changes,
+    Update,
     /// Nothing: it is there as it should be.
-    Nothing,
+    Unchanged,
 }
 
 /// The step that takes a definition back.
@@ -31,7 +31,7 @@ enum Undo<'a> {
 }
 
 /// How many ids of queues an import may need.
-pub(crate) fn queues(definitions: &[Definition]) -> usize {
+pub(crate) fn queue_count(definitions: &[Definition]) -> usize {
     let queues = definitions
         .iter()
         .filter(|definition| matches!(definition, Definition::Queue(_)));
@@ -45,44 +45,43 @@ impl Table {
         index: u64,
         first: u16,
         definitions: &[Definition],
-        applied: &mut Applied,
-    ) -> Outcome {
-        let told = (applied.changes.len(), applied.events.len());
+        applied: &mut ApplyOutput,
+    ) -> CommandOutcome {
+        let initial_lens = (applied.changes.len(), applied.events.len());
         let (mut undo, mut position) = (Vec::new(), first);
         for definition in definitions {
-            let back = self.undo_of(definition);
+            let undo_step = self.prepare_undo(definition);
             let outcome = self
-                .define(QueueId::new(index, position), definition, applied)
-                .unwrap_or_else(Outcome::Refused);
-            let why = match outcome {
-                Outcome::Done | Outcome::Queue { .. } => None,
-                Outcome::Retry => Some(Outcome::Retry),
-                Outcome::Refused(Refusal { code, text }) => Some(Outcome::Refused(Refusal::new(
-                    code,
-                    format!("{definition} would be refused: {text}"),
-                ))),
+                .apply_definition(QueueId::new(index, position), definition, applied)
+                .unwrap_or_else(CommandOutcome::Refused);
+            let failure = match outcome {
+                CommandOutcome::Done | CommandOutcome::Queue { .. } => None,
+                CommandOutcome::Retry => Some(CommandOutcome::Retry),
+                CommandOutcome::Refused(Refusal { code, text }) => Some(CommandOutcome::Refused(
+                    Refusal::new(code, format!("{definition} would be refused: {text}")),
+                )),
             };
-            if let Some(why) = why {
-                self.take_back(undo);
-                applied.changes.truncate(told.0);
-                applied.events.truncate(told.1);
-                return why;
+            if let Some(failure) = failure {
+                self.roll_back(undo);
+                applied.changes.truncate(initial_lens.0);
+                applied.events.truncate(initial_lens.1);
+                return failure;
             }
-            undo.extend(back);
+            undo.extend(undo_step);
             if matches!(definition, Definition::Queue(_)) {
                 position = position.wrapping_add(1);
             }
         }
-        Outcome::Done
+        CommandOutcome::Done
     }
 
     /// `id` is what a queue is called that is new.
-    fn define(
+    fn apply_definition(
         &mut self,
         id: QueueId,
         definition: &Definition,
-        applied: &mut Applied,
-    ) -> Result<Outcome, Refusal> {
+        applied: &mut ApplyOutput,
+    ) -> Result<CommandOutcome, Refusal> {
         match definition {
             Definition::Vhost { name } => self.put_vhost(name, applied),
             Definition::VhostDetails { vhost, details } => {
@@ -110,12 +109,12 @@ impl Table {
                 self.set_user_limit(user, *limit, *value, applied)
             }
         }
-        .map(|()| Outcome::Done)
+        .map(|()| CommandOutcome::Done)
     }
 
     /// The undo step of a definition that is about to be made; none if it makes nothing new, or
     /// will be refused.
-    fn undo_of<'a>(&self, definition: &'a Definition) -> Option<Undo<'a>> {
+    fn prepare_undo<'a>(&self, definition: &'a Definition) -> Option<Undo<'a>> {
         let command = match definition {
             Definition::Vhost { name } => match self.find_vhost(name) {
                 Some(_) => return None,
@@ -172,8 +171,8 @@ impl Table {
                 },
             },
             Definition::Binding(new) => match self.check_bind(new) {
-                Check::New => return Some(Undo::Binding(new)),
-                Check::Equivalent(_) | Check::Refused(_) => return None,
+                CheckResult::New => return Some(Undo::Binding(new)),
+                CheckResult::Equivalent(_) | CheckResult::Refused(_) => return None,
             },
             Definition::Policy(new) => match self.policy(&new.vhost, new.operator, &new.name) {
                 Some(before) => Command::PutPolicy(before.clone()),
@@ -215,29 +214,32 @@ impl Table {
         Some(Undo::Command(command))
     }
 
-    fn take_back(&mut self, undo: Vec<Undo<'_>>) {
-        let untold = &mut Applied::default();
-        for back in undo.into_iter().rev() {
-            match back {
+    fn roll_back(&mut self, undo: Vec<Undo<'_>>) {
+        let discarded = &mut ApplyOutput::default();
+        for undo_step in undo.into_iter().rev() {
+            match undo_step {
                 Undo::Command(command) => {
                     // It makes no queue, so the id is nobody's. It cannot be refused: what it speaks of was there a moment ago.
-                    let outcome = self.apply_one(QueueId::default(), &command, untold);
-                    debug_assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+                    let outcome = self.apply_one(QueueId::default(), &command, discarded);
+                    debug_assert!(
+                        !matches!(outcome, CommandOutcome::Refused(_)),
+                        "{outcome:?}"
+                    );
                 }
                 Undo::Binding(binding) => {
                     if let Ok(Some(number)) = self.find_binding(binding) {
-                        self.drop_binding(number, &mut Vec::new(), untold);
+                        self.drop_binding(number, &mut Vec::new(), discarded);
                     }
                 }
             }
-            untold.changes.clear();
-            untold.events.clear();
+            discarded.changes.clear();
+            discarded.events.clear();
         }
     }
 
     /// How an exchange or a queue that is there differs from its definition; none if it does not,
     /// or is not there.
-    pub fn differs(&self, definition: &Definition) -> Option<Refusal> {
+    pub fn find_conflict(&self, definition: &Definition) -> Option<Refusal> {
         let check = if let Definition::Exchange(new) = definition {
             self.exchange(&new.vhost, &new.name)?;
             self.check_exchange(new)
@@ -248,21 +250,21 @@ impl Table {
             return None;
         };
         match check {
-            Check::Refused(refusal) => Some(refusal),
-            Check::New | Check::Equivalent(_) => None,
+            CheckResult::Refused(refusal) => Some(refusal),
+            CheckResult::New | CheckResult::Equivalent(_) => None,
         }
     }
 
     /// The effect that a definition would have, if it is not refused.
-    pub fn effect(&self, definition: &Definition) -> Effect {
+    pub fn import_effect(&self, definition: &Definition) -> ImportEffect {
         let put = |before: Option<bool>| match before {
-            None => Effect::Creates,
-            Some(false) => Effect::Changes,
-            Some(true) => Effect::Nothing,
+            None => ImportEffect::Create,
+            Some(false) => ImportEffect::Update,
+            Some(true) => ImportEffect::Unchanged,
         };
-        let declared = |check: Check| match check {
-            Check::Equivalent(_) => Effect::Nothing,
-            Check::New | Check::Refused(_) => Effect::Creates,
+        let declared = |check: CheckResult| match check {
+            CheckResult::Equivalent(_) => ImportEffect::Unchanged,
+            CheckResult::New | CheckResult::Refused(_) => ImportEffect::Create,
         };
         match definition {
             Definition::Vhost { name } => put(self.find_vhost(name).map(|_| true)),
@@ -297,20 +299,20 @@ impl Table {
                 let before = self
                     .vhost_limits(vhost)
                     .and_then(|limits| limits.get(limit));
-                limited(before.copied(), *value)
+                limit_effect(before.copied(), *value)
             }
             Definition::UserLimit { user, limit, value } => {
                 let before = self.user_limits(user).and_then(|limits| limits.get(limit));
-                limited(before.copied(), *value)
+                limit_effect(before.copied(), *value)
             }
         }
     }
 }
 
-fn limited(before: Option<i64>, value: Option<i64>) -> Effect {
+fn limit_effect(before: Option<i64>, value: Option<i64>) -> ImportEffect {
     match before {
-        _ if before == value => Effect::Nothing,
-        None => Effect::Creates,
-        Some(_) => Effect::Changes,
+        _ if before == value => ImportEffect::Unchanged,
+        None => ImportEffect::Create,
+        Some(_) => ImportEffect::Update,
     }
 }

@@ -50,25 +50,25 @@ mod vhost_details;
 mod view;
 mod walk;
 
-pub use apply::{Applied, Change, Event};
+pub use apply::{ApplyOutput, RecordChange, TableEvent};
 pub use check::{
-    Check, binding_record, check_exchange_declared, check_exchange_deletion, check_not_default,
-    check_queue_declared, exchange_record, queue_record,
+    CheckResult, binding_record_key, check_exchange_declared, check_exchange_deletion,
+    check_not_default, check_queue_declared, exchange_record_key, queue_record_key,
 };
 pub use describe::{RecordDescription, describe_record};
 pub use exchange::delayed::{DELAYED, DELAYED_TYPE};
 pub use exchange::is_predeclared;
-pub use explain::{BindingExplanation, Explanation, Step, Via};
-pub use import::Effect;
+pub use explain::{BindingExplanation, ReachedVia, RouteExplanation, RouteStep};
+pub use import::ImportEffect;
 pub use limits::Limits;
 pub use locator::Locator;
-pub use members::{NodeRecord, Placed};
-pub use pattern::{BadPattern, Pattern};
-pub use policy::Effective;
+pub use members::{NodeRecord, PlacementRecord};
+pub use pattern::{Pattern, PatternError};
+pub use policy::EffectivePolicy;
 pub use queue_arguments::{QUEUE_VERSION, QUORUM, check_consumer, queue_types};
-pub use record::BadTable;
-pub use route::{Publish, Route, RouteError, Target};
-pub use rules::{RuleSource, is_rule_argument, is_rule_key};
+pub use record::RoutingRecordError;
+pub use route::{Publish, Route, RouteError, RouteTarget};
+pub use rules::{SettingSource, is_setting_argument, is_setting_policy_key};
 pub use table::Table;
 pub use view::{BindingView, ExchangeView, QueueView, properties_key};
-pub use walk::{BindingCopy, Walk, Wanted};
+pub use walk::{BindingCopy, BindingFilter, BindingScan};

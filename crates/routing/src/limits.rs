@@ -3,7 +3,7 @@
 //! Queues are counted here, where they are made, so that every node comes to the same verdict. Connections and channels are counted by the nodes that serve
 //! them, who ask here for the limit. A limit holds for what comes after it was set: nothing that is there goes because of it.
 
-use crate::apply::{Applied, Event};
+use crate::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
 use crate::text;
@@ -15,7 +15,7 @@ use warren_model::command::{UserLimit, VhostLimit};
 pub type Limits<L> = BTreeMap<L, i64>;
 
 /// Sets or takes away one limit. Returns what was there before, if that changes anything.
-fn changed<L: Ord + Copy>(
+fn update_limit<L: Ord + Copy>(
     limits: &mut Limits<L>,
     limit: L,
     value: Option<i64>,
@@ -29,7 +29,7 @@ fn changed<L: Ord + Copy>(
 }
 
 /// The bound that a limit sets.
-fn bound<L: Ord>(limits: &Limits<L>, limit: L) -> Option<u64> {
+fn effective_limit<L: Ord>(limits: &Limits<L>, limit: L) -> Option<u64> {
     limits
         .get(&limit)
         .and_then(|value| u64::try_from(*value).ok())
@@ -41,17 +41,17 @@ impl Table {
         vhost: &str,
         limit: VhostLimit,
         value: Option<i64>,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let number = self.vhost(vhost)?;
         let limits = &mut self.vhosts[number].limits;
-        let Some(before) = changed(limits, limit, value) else {
+        let Some(before) = update_limit(limits, limit, value) else {
             return Ok(());
         };
         let [before, after] = [&before, &*limits]
             .map(|limits| (!limits.is_empty()).then(|| record::vhost_limits_value(limits)));
-        self.exchange_record(applied, record::vhost_limits_key(vhost), before, after);
-        applied.events.push(Event::LimitsChanged);
+        self.update_record(applied, record::vhost_limits_key(vhost), before, after);
+        applied.events.push(TableEvent::LimitsChanged);
         Ok(())
     }
 
@@ -60,18 +60,18 @@ impl Table {
         user: &str,
         limit: UserLimit,
         value: Option<i64>,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         if !self.users.contains_key(user) {
             return Err(Refusal::not_found(format!("no user '{user}'")));
         }
         let mut limits = self.user_limits.remove(user).unwrap_or_default();
-        let before = changed(&mut limits, limit, value);
+        let before = update_limit(&mut limits, limit, value);
         if let Some(before) = before {
             let [before, after] = [&before, &limits]
                 .map(|limits| (!limits.is_empty()).then(|| record::user_limits_value(limits)));
-            self.exchange_record(applied, record::user_limits_key(user), before, after);
-            applied.events.push(Event::LimitsChanged);
+            self.update_record(applied, record::user_limits_key(user), before, after);
+            applied.events.push(TableEvent::LimitsChanged);
         }
         if !limits.is_empty() {
             self.user_limits.insert(user.to_owned(), limits);
@@ -80,9 +80,9 @@ impl Table {
     }
 
     /// Records one value for another; a missing one stands for no record.
-    pub(crate) fn exchange_record(
+    pub(crate) fn update_record(
         &mut self,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
         key: Vec<u8>,
         before: Option<Vec<u8>>,
         after: Option<Vec<u8>>,
@@ -96,7 +96,7 @@ impl Table {
     }
 
     /// The virtual host is about to go.
-    pub(crate) fn erase_vhost_limits(&mut self, number: u32, applied: &mut Applied) {
+    pub(crate) fn erase_vhost_limits(&mut self, number: u32, applied: &mut ApplyOutput) {
         let limits = std::mem::take(&mut self.vhosts[number].limits);
         if !limits.is_empty() {
             let key = record::vhost_limits_key(self.vhost_name(number));
@@ -105,7 +105,7 @@ impl Table {
     }
 
     /// The user is gone.
-    pub(crate) fn erase_user_limits(&mut self, user: &str, applied: &mut Applied) {
+    pub(crate) fn erase_user_limits(&mut self, user: &str, applied: &mut ApplyOutput) {
         if let Some(limits) = self.user_limits.remove(user) {
             let key = record::user_limits_key(user);
             self.erase(applied, key, &record::user_limits_value(&limits));
@@ -157,7 +157,7 @@ impl Table {
     /// Refuses a queue that would be one too many.
     pub(crate) fn check_queue_limit(&self, vhost: u32, queue: &str) -> Result<(), Refusal> {
         let vhost = &self.vhosts[vhost];
-        match bound(&vhost.limits, VhostLimit::MaxQueues) {
+        match effective_limit(&vhost.limits, VhostLimit::MaxQueues) {
             Some(limit) if vhost.queues.len() as u64 >= limit => {
                 Err(text::queue_limit(&vhost.name, queue, limit))
             }
@@ -191,13 +191,13 @@ impl Table {
     }
 
     /// How many of these a virtual host may have, if that is bounded.
-    pub fn vhost_bound(&self, vhost: &str, limit: VhostLimit) -> Option<u64> {
-        bound(self.vhost_limits(vhost)?, limit)
+    pub fn effective_vhost_limit(&self, vhost: &str, limit: VhostLimit) -> Option<u64> {
+        effective_limit(self.vhost_limits(vhost)?, limit)
     }
 
     /// How many of these a user may have, if that is bounded.
-    pub fn user_bound(&self, user: &str, limit: UserLimit) -> Option<u64> {
-        bound(self.user_limits(user)?, limit)
+    pub fn effective_user_limit(&self, user: &str, limit: UserLimit) -> Option<u64> {
+        effective_limit(self.user_limits(user)?, limit)
     }
 
     /// Whether anything at all is limited.

@@ -11,11 +11,13 @@
 //!
 //! A node that was marked down may come up again under the same incarnation (it was only cut off): its sessions find their queues gone.
 
-use crate::apply::{Applied, Event};
+use crate::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
 use warren_model::command::{NodeUp, Placement};
-use warren_model::{Incarnation, Level, NodeId, Outcome, QueueId, Refusal, SessionId, ShardId};
+use warren_model::{
+    CommandOutcome, FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionId, ShardId,
+};
 
 /// A node as the table knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,9 +56,9 @@ impl NodeRecord {
 
 /// Where a shard's replicas are, or are to be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct PlacementRecord {
     /// The nodes of its first placement, which found its group. Never changes.
-    pub founders: Vec<NodeId>,
+    pub bootstrap_members: Vec<NodeId>,
     /// Nodes that are to hold replicas, the preferred leader first.
     pub replicas: Vec<NodeId>,
 }
@@ -65,18 +67,18 @@ impl Table {
     pub(crate) fn place_shards(
         &mut self,
         placements: &[Placement],
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let shards = self.cluster.map_or(0, |(_, shards)| shards);
         for Placement { shard, replicas } in placements {
             let mut distinct = replicas.clone();
             distinct.sort_unstable();
             distinct.dedup();
-            let known = replicas.iter().all(|node| self.nodes.contains_key(node));
+            let all_members = replicas.iter().all(|node| self.nodes.contains_key(node));
             if shard.0 >= shards
                 || replicas.is_empty()
                 || distinct.len() != replicas.len()
-                || !known
+                || !all_members
             {
                 return Err(Refusal::precondition_failed(format!(
                     "shard {} cannot be placed on {replicas:?}: the cluster has {shards} shards, and replicas lie on one or more of its nodes, each named once",
@@ -87,11 +89,12 @@ impl Table {
         let mut changed = false;
         for Placement { shard, replicas } in placements {
             let before = self.placements.get(shard).cloned();
-            let founders = before
-                .as_ref()
-                .map_or_else(|| replicas.clone(), |placed| placed.founders.clone());
-            let after = Placed {
-                founders,
+            let bootstrap_members = before.as_ref().map_or_else(
+                || replicas.clone(),
+                |placed| placed.bootstrap_members.clone(),
+            );
+            let after = PlacementRecord {
+                bootstrap_members,
                 replicas: replicas.clone(),
             };
             if before.as_ref() == Some(&after) {
@@ -111,21 +114,21 @@ impl Table {
             self.placements.insert(*shard, after);
         }
         if changed {
-            self.next_epoch(applied);
-            applied.events.push(Event::ShardsPlaced);
+            self.advance_epoch(applied);
+            applied.events.push(TableEvent::ShardsPlaced);
         }
         Ok(())
     }
 
-    pub(crate) fn found_cluster(
+    pub(crate) fn bootstrap_cluster(
         &mut self,
         cluster: u128,
         shards: u16,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        if let Some((known, _)) = self.cluster {
+        if let Some((existing, _)) = self.cluster {
             return Err(Refusal::precondition_failed(format!(
-                "cluster {known:032x} is founded already"
+                "cluster {existing:032x} is founded already"
             )));
         }
         if shards == 0 {
@@ -142,12 +145,16 @@ impl Table {
         self.put_vhost("/", applied)
     }
 
-    pub(crate) fn node_up(&mut self, up: &NodeUp, applied: &mut Applied) -> Result<(), Refusal> {
+    pub(crate) fn node_up(
+        &mut self,
+        up: &NodeUp,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
         let namesake = self
             .nodes
             .values()
-            .find(|known| known.name == up.name && known.id != up.node);
-        if let Some(namesake) = namesake.filter(|known| known.up) {
+            .find(|node| node.name == up.name && node.id != up.node);
+        if let Some(namesake) = namesake.filter(|node| node.up) {
             return Err(Refusal::precondition_failed(format!(
                 "node name '{}' is in use by node {}, which is up: stop that one first or choose another name",
                 up.name, namesake.id
@@ -156,7 +163,7 @@ impl Table {
         let before = self.nodes.get(&up.node).cloned();
         if let Some(ended) = before
             .as_ref()
-            .filter(|known| known.incarnation > up.incarnation)
+            .filter(|node| node.incarnation > up.incarnation)
         {
             return Err(Refusal::precondition_failed(format!(
                 "incarnation {} of node {} has ended: incarnation {} came later",
@@ -172,20 +179,20 @@ impl Table {
             incarnation: up.incarnation,
             up: true,
         };
-        let replaced = namesake.map(|known| known.id);
+        let replaced = namesake.map(|node| node.id);
         if before.as_ref() == Some(&record) {
             return Ok(());
         }
         if let Some(replaced) = replaced {
-            self.forget(replaced, applied);
+            self.forget_node(replaced, applied);
         }
         if before
             .as_ref()
-            .is_some_and(|known| known.incarnation < up.incarnation)
+            .is_some_and(|node| node.incarnation < up.incarnation)
         {
-            self.take_down(up.node, applied);
+            self.mark_down(up.node, applied);
         }
-        if !self.nodes.values().any(|known| known.up) {
+        if !self.nodes.values().any(|node| node.up) {
             self.drop_transients(applied);
         }
         self.write_node(record, applied);
@@ -197,10 +204,10 @@ impl Table {
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         if self.is_up(node, incarnation) {
-            self.take_down(node, applied);
+            self.mark_down(node, applied);
             self.members_changed(applied);
         }
         Ok(())
@@ -209,10 +216,10 @@ impl Table {
     pub(crate) fn node_forgotten(
         &mut self,
         node: NodeId,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         if self.nodes.contains_key(&node) {
-            self.forget(node, applied);
+            self.forget_node(node, applied);
             self.members_changed(applied);
         }
         Ok(())
@@ -222,8 +229,8 @@ impl Table {
         &mut self,
         shard: ShardId,
         to: NodeId,
-        applied: &mut Applied,
-    ) -> Result<Outcome, Refusal> {
+        applied: &mut ApplyOutput,
+    ) -> Result<CommandOutcome, Refusal> {
         let shards = self.cluster.map_or(0, |(_, shards)| shards);
         if shard.0 >= shards {
             return Err(Refusal::precondition_failed(format!(
@@ -232,33 +239,35 @@ impl Table {
             )));
         }
         if !self.nodes.get(&to).is_some_and(|node| node.up) {
-            return Ok(Outcome::Retry);
+            return Ok(CommandOutcome::Retry);
         }
         // Where the ring puts it, it is not given to anybody, so that it follows the ring.
         let placed = self.placements.get(&shard);
-        let is_home = placed.is_some_and(|placed| placed.replicas.first() == Some(&to));
-        let from = if is_home {
-            self.shards.remove(&shard)
+        let is_ring_leader = placed.is_some_and(|placed| placed.replicas.first() == Some(&to));
+        let from = if is_ring_leader {
+            self.shard_overrides.remove(&shard)
         } else {
-            self.shards.insert(shard, to)
+            self.shard_overrides.insert(shard, to)
         };
         let (key, value) = (record::shard_key(shard), record::shard_value(to));
         match from {
-            None if is_home => return Ok(Outcome::Done),
-            Some(from) if from == to && !is_home => return Ok(Outcome::Done),
+            None if is_ring_leader => return Ok(CommandOutcome::Done),
+            Some(from) if from == to && !is_ring_leader => return Ok(CommandOutcome::Done),
             None => self.put(applied, key, value),
-            Some(from) if is_home => self.erase(applied, key, &record::shard_value(from)),
+            Some(from) if is_ring_leader => self.erase(applied, key, &record::shard_value(from)),
             Some(from) => self.replace(applied, key, &record::shard_value(from), value),
         }
-        self.next_epoch(applied);
-        applied.events.push(Event::ShardMoved { shard, from, to });
-        Ok(Outcome::Done)
+        self.advance_epoch(applied);
+        applied
+            .events
+            .push(TableEvent::ShardMoved { shard, from, to });
+        Ok(CommandOutcome::Done)
     }
 
     pub(crate) fn session_closed(
         &mut self,
         session: SessionId,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let queues: Vec<QueueId> = self
             .session_queues
@@ -276,9 +285,9 @@ impl Table {
         &mut self,
         node: NodeId,
         draining: bool,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        let Some(known) = self.nodes.get(&node) else {
+        let Some(member) = self.nodes.get(&node) else {
             return Err(Refusal::not_found(format!("no node {node} in the cluster")));
         };
         if self.draining.contains(&node) == draining {
@@ -292,14 +301,14 @@ impl Table {
             if others().next().is_none() {
                 return Err(Refusal::precondition_failed(format!(
                     "node '{}' cannot be drained: no other node could take what it holds; add or revive one first",
-                    known.name
+                    member.name
                 )));
             }
             // A shard that moved to nodes of which too few are up would stand still.
             if let Some(down) = others().find(|other| !other.up) {
                 return Err(Refusal::precondition_failed(format!(
                     "node '{}' cannot be drained while node '{}' is down: what it holds would depend on that one; bring '{}' back, or forget it, first",
-                    known.name, down.name, down.name
+                    member.name, down.name, down.name
                 )));
             }
             self.draining.insert(node);
@@ -315,36 +324,46 @@ impl Table {
         Ok(())
     }
 
-    fn erase_draining(&mut self, node: NodeId, applied: &mut Applied) {
+    fn erase_draining(&mut self, node: NodeId, applied: &mut ApplyOutput) {
         if self.draining.remove(&node) {
             let value = record::draining_value();
             self.erase(applied, record::draining_key(node), &value);
         }
     }
 
-    fn forget(&mut self, node: NodeId, applied: &mut Applied) {
-        self.take_down(node, applied);
+    fn forget_node(&mut self, node: NodeId, applied: &mut ApplyOutput) {
+        self.mark_down(node, applied);
         self.erase_draining(node, applied);
-        if let Some(known) = self.nodes.remove(&node) {
-            self.erase(applied, record::node_key(node), &record::node_value(&known));
+        if let Some(member) = self.nodes.remove(&node) {
+            self.erase(
+                applied,
+                record::node_key(node),
+                &record::node_value(&member),
+            );
         }
     }
 
     /// Ends the node's incarnation, if it is up: the node stays, marked down.
-    fn take_down(&mut self, node: NodeId, applied: &mut Applied) {
-        let Some(known) = self.nodes.get(&node).filter(|known| known.up).cloned() else {
+    fn mark_down(&mut self, node: NodeId, applied: &mut ApplyOutput) {
+        let Some(member) = self.nodes.get(&node).filter(|member| member.up).cloned() else {
             return;
         };
-        let incarnation = known.incarnation;
-        self.write_node(NodeRecord { up: false, ..known }, applied);
-        let given: Vec<ShardId> = self
-            .shards
+        let incarnation = member.incarnation;
+        self.write_node(
+            NodeRecord {
+                up: false,
+                ..member
+            },
+            applied,
+        );
+        let overridden: Vec<ShardId> = self
+            .shard_overrides
             .iter()
-            .filter(|(_, owner)| **owner == node)
+            .filter(|(_, leader)| **leader == node)
             .map(|(shard, _)| *shard)
             .collect();
-        for shard in given {
-            self.shards.remove(&shard);
+        for shard in overridden {
+            self.shard_overrides.remove(&shard);
             self.erase(
                 applied,
                 record::shard_key(shard),
@@ -378,7 +397,7 @@ impl Table {
         sessions.flat_map(|(_, queues)| queues)
     }
 
-    fn write_node(&mut self, node: NodeRecord, applied: &mut Applied) {
+    fn write_node(&mut self, node: NodeRecord, applied: &mut ApplyOutput) {
         let (key, value) = (record::node_key(node.id), record::node_value(&node));
         match self.nodes.insert(node.id, node) {
             None => self.put(applied, key, value),
@@ -386,14 +405,14 @@ impl Table {
         }
     }
 
-    fn members_changed(&mut self, applied: &mut Applied) {
-        self.next_epoch(applied);
+    fn members_changed(&mut self, applied: &mut ApplyOutput) {
+        self.advance_epoch(applied);
         applied
             .events
-            .push(Event::MembersChanged { epoch: self.epoch });
+            .push(TableEvent::MembersChanged { epoch: self.epoch });
     }
 
-    fn next_epoch(&mut self, applied: &mut Applied) {
+    fn advance_epoch(&mut self, applied: &mut ApplyOutput) {
         self.epoch += 1;
         let value = record::epoch_value(self.epoch);
         match self.epoch {
@@ -407,11 +426,11 @@ impl Table {
         }
     }
 
-    pub(crate) fn raise_level(&mut self, level: Level, applied: &mut Applied) {
+    pub(crate) fn raise_feature_level(&mut self, level: FeatureLevel, applied: &mut ApplyOutput) {
         if level <= self.level() {
             return;
         }
-        applied.events.push(Event::RulesChanged);
+        applied.events.push(TableEvent::QueueSettingsChanged);
         let value = record::level_value(level);
         match self.level.replace(level) {
             None => self.put(applied, record::level_key(), value),
@@ -422,11 +441,11 @@ impl Table {
                 value,
             ),
         }
-        self.policies_loaded();
+        self.recompile_policies();
     }
 
     /// Deletes all that is not durable.
-    fn drop_transients(&mut self, applied: &mut Applied) {
+    fn drop_transients(&mut self, applied: &mut ApplyOutput) {
         let vhosts: Vec<u32> = self.vhost_numbers.values().copied().collect();
         for vhost in vhosts {
             let queues = self.vhosts[vhost]

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 pub(crate) struct Symbol(pub u32);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Names {
+pub(crate) struct Interner {
     entries: Slab<Entry>,
     index: HashTable<u32>,
 }
@@ -21,24 +21,24 @@ pub(crate) struct Names {
 #[derive(Clone, Debug)]
 struct Entry {
     bytes: SmallVec<[u8; 16]>,
-    holders: u32,
+    ref_count: u32,
 }
 
-impl Names {
+impl Interner {
     /// The symbol of `bytes`, held once more.
     pub fn acquire(&mut self, bytes: &[u8]) -> Symbol {
         if let Some(symbol) = self.find(bytes) {
-            self.entries[symbol.0].holders += 1;
+            self.entries[symbol.0].ref_count += 1;
             return symbol;
         }
         let number = self.entries.insert(Entry {
             bytes: SmallVec::from_slice(bytes),
-            holders: 1,
+            ref_count: 1,
         });
         let entries = &self.entries;
         self.index
-            .insert_unique(hash::bytes(bytes), number, |known| {
-                hash::bytes(&entries[*known].bytes)
+            .insert_unique(hash::bytes(bytes), number, |candidate| {
+                hash::bytes(&entries[*candidate].bytes)
             });
         Symbol(number)
     }
@@ -46,15 +46,16 @@ impl Names {
     /// Held once less; forgotten when nobody holds it.
     pub fn release(&mut self, symbol: Symbol) {
         let entry = &mut self.entries[symbol.0];
-        entry.holders -= 1;
-        if entry.holders > 0 {
+        entry.ref_count -= 1;
+        if entry.ref_count > 0 {
             return;
         }
         let entry = self.entries.remove(symbol.0);
         match self
             .index
-            .find_entry(hash::bytes(&entry.bytes), |known| *known == symbol.0)
-        {
+            .find_entry(hash::bytes(&entry.bytes), |candidate| {
+                *candidate == symbol.0
+            }) {
             Ok(found) => {
                 found.remove();
             }
@@ -65,10 +66,10 @@ impl Names {
     #[inline]
     pub fn find(&self, bytes: &[u8]) -> Option<Symbol> {
         self.index
-            .find(hash::bytes(bytes), |known| {
-                &self.entries[*known].bytes[..] == bytes
+            .find(hash::bytes(bytes), |candidate| {
+                &self.entries[*candidate].bytes[..] == bytes
             })
-            .map(|known| Symbol(*known))
+            .map(|candidate| Symbol(*candidate))
     }
 
     #[inline]
@@ -87,8 +88,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_lives_as_long_as_it_is_held() {
-        let mut names = Names::default();
+    fn symbol_is_freed_after_last_release() {
+        let mut names = Interner::default();
         let a = names.acquire(b"a");
         assert_eq!(names.acquire(b"a"), a);
         let long = names.acquire(&[7; 200]);

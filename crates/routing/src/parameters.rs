@@ -1,6 +1,6 @@
 //! Parameters of virtual hosts: JSON under a component and a name, kept for whoever asks. None of them means anything to the table.
 
-use crate::apply::Applied;
+use crate::apply::ApplyOutput;
 use crate::record;
 use crate::table::Table;
 use warren_model::Refusal;
@@ -11,14 +11,14 @@ impl Table {
         &mut self,
         parameter: &ParameterKey,
         value: &str,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         self.vhost(&parameter.vhost)?;
         let before = self.parameters.insert(parameter.clone(), value.to_owned());
         if before.as_deref() != Some(value) {
             let before = before.map(|before| record::global_value(&before));
             let after = Some(record::global_value(value));
-            self.exchange_record(applied, record::parameter_key(parameter), before, after);
+            self.update_record(applied, record::parameter_key(parameter), before, after);
         }
         Ok(())
     }
@@ -26,18 +26,18 @@ impl Table {
     pub(crate) fn delete_parameter(
         &mut self,
         parameter: &ParameterKey,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         self.vhost(&parameter.vhost)?;
         let before = self.parameters.remove(parameter);
         let before = before.map(|before| record::global_value(&before));
-        self.exchange_record(applied, record::parameter_key(parameter), before, None);
+        self.update_record(applied, record::parameter_key(parameter), before, None);
         Ok(())
     }
 
     /// The virtual host is about to go.
-    pub(crate) fn erase_parameters(&mut self, vhost: &str, applied: &mut Applied) {
-        let all: Vec<ParameterKey> = self.keys_of(vhost).cloned().collect();
+    pub(crate) fn erase_parameters(&mut self, vhost: &str, applied: &mut ApplyOutput) {
+        let all: Vec<ParameterKey> = self.parameter_keys(vhost).cloned().collect();
         for parameter in all {
             if let Some(value) = self.parameters.remove(&parameter) {
                 let key = record::parameter_key(&parameter);
@@ -46,7 +46,7 @@ impl Table {
         }
     }
 
-    fn keys_of(&self, vhost: &str) -> impl Iterator<Item = &ParameterKey> {
+    fn parameter_keys(&self, vhost: &str) -> impl Iterator<Item = &ParameterKey> {
         self.parameters(vhost).map(|(parameter, _)| parameter)
     }
 

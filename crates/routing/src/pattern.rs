@@ -4,99 +4,107 @@
 //! Most patterns need neither, and are matched in time linear in the name. The others are matched
 //! by trying, with a bound on how much: a name that takes more does not match.
 //!
-//! Both engines have a dialect of their own, into which a pattern is [`rewritten`] first.
+//! Both engines have a dialect of their own, into which a pattern is [`translate_pcre`] first.
 
-use crate::pcre::{rewritten, with_boundaries_spelt_out};
+use crate::pcre::{expand_word_boundaries, translate_pcre};
 use thiserror::Error;
-use warren_model::Level;
+use warren_model::FeatureLevel;
 
 /// A pattern's compiled size.
-const BYTES_MAX: usize = 10 << 20;
+const COMPILED_BYTES_MAX: usize = 10 << 20;
 /// So often may a match go back and try something else. Patterns that people use take some hundred
 /// tries for the longest name.
-const TRIES_MAX: usize = 10_000;
+const BACKTRACK_LIMIT: usize = 10_000;
 
 /// A compiled regular expression.
 #[derive(Clone, Debug)]
-pub struct Pattern(Kind);
+pub struct Pattern(Engine);
 
 #[derive(Clone, Debug)]
-enum Kind {
+enum Engine {
     Linear(regex::Regex),
-    Trying(Box<fancy_regex::Regex>),
+    Backtracking(Box<fancy_regex::Regex>),
 }
 
 /// Why a text is no regular expression.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{0}")]
-pub struct BadPattern(String);
+pub struct PatternError(String);
 
 impl Pattern {
     /// Compiles a regular expression.
-    pub fn new(text: &str) -> Result<Self, BadPattern> {
-        Self::within(text, BYTES_MAX)
+    pub fn new(text: &str) -> Result<Self, PatternError> {
+        Self::with_size_limit(text, COMPILED_BYTES_MAX)
     }
 
     /// Compiles a regular expression that may take so much memory.
     ///
     /// Patterns that earlier releases took may be stored, so each of them is still taken, and its
     /// brackets keep their meaning.
-    pub fn within(text: &str, bytes_max: usize) -> Result<Self, BadPattern> {
+    pub fn with_size_limit(text: &str, bytes_max: usize) -> Result<Self, PatternError> {
         // A size of nothing ends the attempt as soon as the syntax is known to be right.
         let is_native = match regex::RegexBuilder::new(text).size_limit(0).build() {
             Ok(_) | Err(regex::Error::CompiledTooBig(_)) => true,
-            Err(_) => Self::native(text, text, bytes_max).is_ok(),
+            Err(_) => Self::compile_native(text, text, bytes_max).is_ok(),
         };
-        let linear = rewritten(text, is_native);
-        Self::native(&linear, &with_boundaries_spelt_out(&linear), bytes_max)
-            .or_else(|error| Self::native(text, text, bytes_max).map_err(|_| error))
+        let linear = translate_pcre(text, is_native);
+        Self::compile_native(&linear, &expand_word_boundaries(&linear), bytes_max)
+            .or_else(|error| Self::compile_native(text, text, bytes_max).map_err(|_| error))
     }
 
     /// Compiles a regular expression as all nodes of a cluster of this level do.
-    pub(crate) fn at(level: Level, text: &str, bytes_max: usize) -> Result<Self, BadPattern> {
-        if level >= Level::PCRE_PATTERNS {
-            return Self::within(text, bytes_max);
+    pub(crate) fn for_level(
+        level: FeatureLevel,
+        text: &str,
+        bytes_max: usize,
+    ) -> Result<Self, PatternError> {
+        if level >= FeatureLevel::PCRE_PATTERNS {
+            return Self::with_size_limit(text, bytes_max);
         }
-        Self::native(text, text, bytes_max)
+        Self::compile_native(text, text, bytes_max)
     }
 
     /// Compiles a pattern that is given in the dialect of each engine.
-    fn native(linear: &str, trying: &str, bytes_max: usize) -> Result<Self, BadPattern> {
+    fn compile_native(
+        linear: &str,
+        backtracking: &str,
+        bytes_max: usize,
+    ) -> Result<Self, PatternError> {
         let linear = regex::RegexBuilder::new(linear)
             .size_limit(bytes_max)
             .build();
         let error = match linear {
-            Ok(regex) => return Ok(Self(Kind::Linear(regex))),
+            Ok(regex) => return Ok(Self(Engine::Linear(regex))),
             Err(error @ regex::Error::CompiledTooBig(_)) => {
-                return Err(BadPattern(error.to_string()));
+                return Err(PatternError(error.to_string()));
             }
             Err(error) => error.to_string(),
         };
-        let trying = fancy_regex::RegexBuilder::new(trying)
+        let backtracking = fancy_regex::RegexBuilder::new(backtracking)
             .delegate_size_limit(bytes_max)
-            .backtrack_limit(TRIES_MAX)
+            .backtrack_limit(BACKTRACK_LIMIT)
             .build();
         // The first engine's error shows the mistake best, with its place in the text, unless that
         // engine has stopped at something that only the second one has.
-        let regex = trying.map_err(|second| match error.ends_with("not supported") {
-            true => BadPattern(second.to_string()),
-            false => BadPattern(error),
+        let regex = backtracking.map_err(|second| match error.ends_with("not supported") {
+            true => PatternError(second.to_string()),
+            false => PatternError(error),
         })?;
-        Ok(Self(Kind::Trying(Box::new(regex))))
+        Ok(Self(Engine::Backtracking(Box::new(regex))))
     }
 
     /// Whether it looks around or back.
     #[must_use]
-    pub fn looks_around(&self) -> bool {
-        matches!(self.0, Kind::Trying(_))
+    pub fn needs_backtracking(&self) -> bool {
+        matches!(self.0, Engine::Backtracking(_))
     }
 
     /// Whether it fits a part of a text.
     #[must_use]
     pub fn is_match(&self, text: &str) -> bool {
         match &self.0 {
-            Kind::Linear(regex) => regex.is_match(text),
-            Kind::Trying(regex) => regex.is_match(text).unwrap_or(false),
+            Engine::Linear(regex) => regex.is_match(text),
+            Engine::Backtracking(regex) => regex.is_match(text).unwrap_or(false),
         }
     }
 }
@@ -105,12 +113,12 @@ impl Pattern {
 mod tests {
     use super::*;
 
-    fn fits(pattern: &str, text: &str) -> bool {
+    fn is_match(pattern: &str, text: &str) -> bool {
         Pattern::new(pattern).unwrap().is_match(text)
     }
 
     #[test]
-    fn patterns_look_ahead_behind_and_back() {
+    fn look_around_and_backreferences_match() {
         for (pattern, text, expected) in [
             (r"^(?!amq\.).*", "orders", true),
             (r"^(?!amq\.).*", "amq.gen-1", false),
@@ -122,13 +130,13 @@ mod tests {
             ("orders", "my.orders-3", true),
             ("(?i)^(?!X)a", "ABC", true),
         ] {
-            assert_eq!(fits(pattern, text), expected, "{pattern} {text}");
+            assert_eq!(is_match(pattern, text), expected, "{pattern} {text}");
         }
     }
 
     #[test]
-    fn patterns_are_read_as_pcre_reads_them() {
-        for (pattern, fitting, other) in [
+    fn patterns_follow_pcre_syntax() {
+        for (pattern, matching, other) in [
             (r"^\w{1,32}$", "a_1", "grüße"),
             (r"^[\w.-]{1,64}$", "a.b-c", "a b"),
             (r"^[\w\-\.]{1,255}$", "a.b-c", "a/b"),
@@ -145,47 +153,50 @@ mod tests {
             (r"gr\b", "grüße", "gras"),
             (r"^(?!x)gr\b.\B", "grüße", "gras"),
         ] {
-            let compiled = Pattern::within(pattern, 1 << 20).unwrap();
-            assert!(compiled.is_match(fitting), "{pattern} {fitting}");
+            let compiled = Pattern::with_size_limit(pattern, 1 << 20).unwrap();
+            assert!(compiled.is_match(matching), "{pattern} {matching}");
             assert!(!compiled.is_match(other), "{pattern} {other}");
         }
     }
 
     #[test]
-    fn patterns_of_earlier_releases_keep_their_brackets() {
-        for (pattern, fitting, other) in [
+    fn legacy_character_classes_keep_their_meaning() {
+        for (pattern, matching, other) in [
             (r"^[a-z&&[^x]]+$", "abc", "axc"),
             (r"^[\w--\d]+$", "abc", "a1"),
             (r"^\p{Greek}[äö]$", "αä", "aä"),
             (r"\b{start}a", "b a", "ba"),
         ] {
-            assert!(fits(pattern, fitting) && !fits(pattern, other), "{pattern}");
+            assert!(
+                is_match(pattern, matching) && !is_match(pattern, other),
+                "{pattern}"
+            );
         }
     }
 
     #[test]
-    fn only_patterns_that_need_it_are_tried() {
-        assert!(!Pattern::new(r"^orders-\d+$").unwrap().looks_around());
-        assert!(Pattern::new(r"^orders-(?!x)").unwrap().looks_around());
+    fn backtracking_is_used_only_when_needed() {
+        assert!(!Pattern::new(r"^orders-\d+$").unwrap().needs_backtracking());
+        assert!(Pattern::new(r"^orders-(?!x)").unwrap().needs_backtracking());
     }
 
     #[test]
-    fn what_is_no_pattern_is_told() {
+    fn invalid_regex_reports_cause() {
         let error = Pattern::new("a(").unwrap_err().to_string();
         assert!(error.contains("unclosed group"), "{error}");
-        assert!(Pattern::within(r"\w{1000}{1000}", 1 << 20).is_err());
+        assert!(Pattern::with_size_limit(r"\w{1000}{1000}", 1 << 20).is_err());
         let error = Pattern::new(r"^(?!amq\.)[z-a]").unwrap_err().to_string();
         assert!(!error.contains("look-around"), "{error}");
     }
 
     #[test]
-    fn a_match_that_takes_too_many_tries_is_none() {
+    fn exceeding_backtrack_limit_does_not_match() {
         let name = "a".repeat(255);
-        assert!(!fits(r"^(?=(a+)+$)(a*)*\2b$", &name));
+        assert!(!is_match(r"^(?=(a+)+$)(a*)*\2b$", &name));
         // The second branch fits, once the first has been tried in all its ways.
         let late = r"^(?:(a+)+\1b|a+)$";
-        assert!(fits(late, &name[..4]) && !fits(late, &name[..16]));
-        assert!(fits(r"^(?:(?!error|retry).)*$", &name));
-        assert!(fits(r"(?<!b).*a(?!b)$", &name));
+        assert!(is_match(late, &name[..4]) && !is_match(late, &name[..16]));
+        assert!(is_match(r"^(?:(?!error|retry).)*$", &name));
+        assert!(is_match(r"(?<!b).*a(?!b)$", &name));
     }
 }

@@ -7,7 +7,7 @@
 //! Replicas must agree on what a policy matches: a change of this reading needs a new level.
 
 /// Escapes that stand for a set, each as a class, which may stand within another one.
-const SETS: [(&str, &str); 8] = [
+const SHORTHAND_CLASSES: [(&str, &str); 8] = [
     (r"\w", "[[:word:]]"),
     (r"\W", "[[:^word:]]"),
     (r"\d", "[[:digit:]]"),
@@ -20,14 +20,14 @@ const SETS: [(&str, &str); 8] = [
 
 /// Rewrites a pattern. With `nests`, classes may hold classes and operators, as the engines' do;
 /// in PCRE's those signs stand for themselves.
-pub(crate) fn rewritten(text: &str, nests: bool) -> String {
+pub(crate) fn translate_pcre(text: &str, nested_classes: bool) -> String {
     let mut out = String::new();
     let (mut rest, mut last) = (text, "");
     let mut open_classes = 0_usize;
     while !rest.is_empty() {
         let (token, after) = rest.split_at(token_bytes(rest, open_classes > 0));
         rest = after;
-        let is_plain = open_classes > 0 && !nests;
+        let is_plain = open_classes > 0 && !nested_classes;
         match token {
             r"\Q" => {
                 let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
@@ -40,7 +40,11 @@ pub(crate) fn rewritten(text: &str, nests: bool) -> String {
             }
             "[" | "&" | "~" if is_plain => out += &regex::escape(token),
             // A set is no end of a range.
-            "-" if is_plain && (last == "-" || set(last).or(set(rest)).is_some()) => out += r"\-",
+            "-" if is_plain
+                && (last == "-" || shorthand_class(last).or(shorthand_class(rest)).is_some()) =>
+            {
+                out += r"\-"
+            }
             "[" => {
                 // A bracket that comes first in a class does not close it.
                 let first = ["^]", "^", "]"].into_iter().find(|s| rest.starts_with(s));
@@ -53,7 +57,7 @@ pub(crate) fn rewritten(text: &str, nests: bool) -> String {
                 out += token;
                 open_classes = open_classes.saturating_sub(1);
             }
-            _ => out += set(token).unwrap_or(token),
+            _ => out += shorthand_class(token).unwrap_or(token),
         }
         last = token;
     }
@@ -61,15 +65,17 @@ pub(crate) fn rewritten(text: &str, nests: bool) -> String {
 }
 
 /// A rewritten pattern for the engine that looks around, which has no word boundaries of ASCII.
-pub(crate) fn with_boundaries_spelt_out(text: &str) -> String {
-    let spelt = |form: &str| form.replace('W', "[[:word:]]");
-    text.replace(r"(?-u:\b)", &spelt("(?:(?<=W)(?!W)|(?<!W)(?=W))"))
-        .replace(r"(?-u:\B)", &spelt("(?:(?<=W)(?=W)|(?<!W)(?!W))"))
+pub(crate) fn expand_word_boundaries(text: &str) -> String {
+    let expand = |template: &str| template.replace('W', "[[:word:]]");
+    text.replace(r"(?-u:\b)", &expand("(?:(?<=W)(?!W)|(?<!W)(?=W))"))
+        .replace(r"(?-u:\B)", &expand("(?:(?<=W)(?=W)|(?<!W)(?!W))"))
 }
 
 /// The class for the set that a text begins with.
-fn set(text: &str) -> Option<&'static str> {
-    let found = SETS.iter().find(|(escape, _)| text.starts_with(escape));
+fn shorthand_class(text: &str) -> Option<&'static str> {
+    let found = SHORTHAND_CLASSES
+        .iter()
+        .find(|(escape, _)| text.starts_with(escape));
     found.map(|(_, class)| *class)
 }
 

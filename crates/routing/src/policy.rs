@@ -2,30 +2,30 @@
 //!
 //! Of the policies that match an object the one with the greatest priority applies, whole; among
 //! equals the one whose name comes first. The same goes for operator policies. Where both set a
-//! key, the lower number applies if the key is a bound ([`BOUNDS`]), the higher one if it is a
-//! least one ([`LEAST`]), else what the operator says. A policy with a key that a queue's type
+//! key, the lower number applies if the key is a bound ([`LOWER_WINS_KEYS`]), the higher one if it is a
+//! least one ([`HIGHER_WINS_KEYS`]), else what the operator says. A policy with a key that a queue's type
 //! lacks does not match the queue. Values derived from policies are kept as they change, so that
 //! routing does not ask for them: an exchange's alternate exchange, and how many replicas a quorum
 //! queue asks for. A new key that acts on routing or placement is kept alike in
-//! [`Table::policies_changed`]; one that acts on a queue's contents is part of its
-//! [`Table::rules`].
+//! [`Table::refresh_policy_caches`]; one that acts on a queue's contents is part of its
+//! [`Table::queue_settings`].
 //! Cost: while any policy of a virtual host has such a key, a change of its policies takes a look
 //! at each of its exchanges or queues; a declare looks at the virtual host's policies.
 
-use crate::apply::{Applied, Event};
+use crate::apply::{ApplyOutput, TableEvent};
 use crate::exchange::Exchange;
 use crate::pattern::Pattern;
 use crate::queue::Queue;
 use crate::queue_arguments;
 use crate::record;
-use crate::table::{Table, ask_for};
+use crate::table::{Table, set_group_size};
 use std::collections::BTreeMap;
 use warren_model::command::{ApplyTo, Policy};
-use warren_model::{Level, Refusal};
+use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::{Table as FieldTable, TableBuilder, Value};
 
 /// Keys of which the lower one applies.
-const BOUNDS: [&[u8]; 10] = [
+const LOWER_WINS_KEYS: [&[u8]; 10] = [
     b"consumer-disconnected-timeout",
     b"consumer-timeout",
     b"message-ttl",
@@ -38,7 +38,7 @@ const BOUNDS: [&[u8]; 10] = [
     b"delayed-retry-max",
 ];
 /// Keys of which the higher one applies: what an operator asks for at least.
-const LEAST: [&[u8]; 2] = [GROUP_SIZE.as_bytes(), b"delayed-retry-min"];
+const HIGHER_WINS_KEYS: [&[u8]; 2] = [GROUP_SIZE.as_bytes(), b"delayed-retry-min"];
 /// Where an exchange's messages go that it has no binding for.
 const ALTERNATE: &str = "alternate-exchange";
 /// How many replicas quorum queues are to have.
@@ -73,7 +73,7 @@ const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// The policies in effect for one queue or exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Effective<'a> {
+pub struct EffectivePolicy<'a> {
     /// The policy that applies.
     pub policy: Option<&'a str>,
     /// The operator policy that applies.
@@ -83,73 +83,76 @@ pub struct Effective<'a> {
 }
 
 /// A virtual host's policies of one kind, by name.
-type ByName = BTreeMap<String, Known>;
+type PoliciesByName = BTreeMap<String, CompiledPolicy>;
 
 /// The policies of one virtual host.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Policies {
-    user: ByName,
-    operator: ByName,
+    user: PoliciesByName,
+    operator: PoliciesByName,
 }
 
 #[derive(Clone, Debug)]
-struct Known {
+struct CompiledPolicy {
     policy: Policy,
     pattern: Pattern,
     /// Classic queues have all its keys.
-    suits_classic: bool,
+    supports_classic: bool,
     /// Quorum queues have all its keys.
-    suits_quorum: bool,
+    supports_quorum: bool,
 }
 
 /// An object that a policy may apply to.
 #[derive(Clone, Copy)]
-enum Object<'a> {
+enum PolicyTarget<'a> {
     Exchange(&'a str),
     /// Name, type, and the cluster's level.
-    Queue(&'a str, &'a str, Level),
+    Queue(&'a str, &'a str, FeatureLevel),
 }
 
-impl Known {
-    fn new(policy: Policy, level: Level) -> Result<Self, Refusal> {
+impl CompiledPolicy {
+    fn new(policy: Policy, level: FeatureLevel) -> Result<Self, Refusal> {
         let text = &policy.pattern;
-        let pattern = Pattern::at(level, text, PATTERN_BYTES_MAX).map_err(|error| {
-            let why = match Pattern::within(text, PATTERN_BYTES_MAX) {
+        let pattern = Pattern::for_level(level, text, PATTERN_BYTES_MAX).map_err(|error| {
+            let reason = match Pattern::with_size_limit(text, PATTERN_BYTES_MAX) {
                 Ok(_) => "takes a newer release on all nodes".to_owned(),
                 Err(_) => format!("is no regular expression: {error}"),
             };
-            Refusal::precondition_failed(format!("the pattern of policy '{}' {why}", policy.name))
+            Refusal::precondition_failed(format!(
+                "the pattern of policy '{}' {reason}",
+                policy.name
+            ))
         })?;
         let lacks = |keys: &[&str]| {
             !keys
                 .iter()
                 .chain(&STREAM_KEYS)
-                .any(|key| sets(&policy, key))
+                .any(|key| sets_key(&policy, key))
         };
         Ok(Self {
-            suits_classic: lacks(&QUORUM_KEYS),
-            suits_quorum: lacks(&CLASSIC_KEYS),
+            supports_classic: lacks(&QUORUM_KEYS),
+            supports_quorum: lacks(&CLASSIC_KEYS),
             policy,
             pattern,
         })
     }
 
-    fn suits(&self, kind: &str) -> bool {
+    fn supports_queue_type(&self, kind: &str) -> bool {
         if kind == queue_arguments::QUORUM {
-            self.suits_quorum
+            self.supports_quorum
         } else {
-            self.suits_classic
+            self.supports_classic
         }
     }
 
-    fn applies(&self, object: Object<'_>) -> bool {
-        let (name, fits) = match object {
-            Object::Exchange(name) => {
+    fn applies(&self, object: PolicyTarget<'_>) -> bool {
+        let (name, kind_matches) = match object {
+            PolicyTarget::Exchange(name) => {
                 let all = matches!(self.policy.apply_to, ApplyTo::All | ApplyTo::Exchanges);
                 (name, all)
             }
-            Object::Queue(name, kind, level) => {
-                let fits = match self.policy.apply_to {
+            PolicyTarget::Queue(name, kind, level) => {
+                let kind_matches = match self.policy.apply_to {
                     ApplyTo::All | ApplyTo::Queues => true,
                     ApplyTo::ClassicQueues => kind == "classic",
                     ApplyTo::QuorumQueues => kind == "quorum",
@@ -159,35 +162,39 @@ impl Known {
                 // Nodes of older releases look at no keys, and all have to agree on replicas.
                 (
                     name,
-                    fits && (level < Level::KEYS_BY_TYPE || self.suits(kind)),
+                    kind_matches
+                        && (level < FeatureLevel::KEYS_BY_TYPE || self.supports_queue_type(kind)),
                 )
             }
         };
-        fits && self.pattern.is_match(name)
+        kind_matches && self.pattern.is_match(name)
     }
 }
 
 /// The one that applies.
-fn chosen<'a>(policies: &'a ByName, object: Object<'_>) -> Option<&'a Policy> {
-    let matching = policies.values().filter(|known| known.applies(object));
+fn select_policy<'a>(policies: &'a PoliciesByName, object: PolicyTarget<'_>) -> Option<&'a Policy> {
+    let matching = policies
+        .values()
+        .filter(|compiled| compiled.applies(object));
     // Of several greatest ones `max_by_key` takes the last, which the order by name turned round makes the first.
     matching
         .rev()
-        .max_by_key(|known| known.policy.priority)
-        .map(|known| &known.policy)
+        .max_by_key(|compiled| compiled.policy.priority)
+        .map(|compiled| &compiled.policy)
 }
 
 /// Whether a policy's number applies although an operator policy has one.
-fn stays(key: &[u8], given: i128, operators: i128) -> bool {
+fn policy_value_wins(key: &[u8], policy_value: i128, operator_value: i128) -> bool {
     // A negative one means that there is no limit, which is the most.
-    if key == b"delivery-limit" && given.min(operators) < 0 {
-        return given > operators;
+    if key == b"delivery-limit" && policy_value.min(operator_value) < 0 {
+        return policy_value > operator_value;
     }
-    (BOUNDS.contains(&key) && given < operators) || (LEAST.contains(&key) && given > operators)
+    (LOWER_WINS_KEYS.contains(&key) && policy_value < operator_value)
+        || (HIGHER_WINS_KEYS.contains(&key) && policy_value > operator_value)
 }
 
 /// Merges definitions.
-fn merged(policy: &[u8], operator: &[u8]) -> Vec<u8> {
+fn merge_definitions(policy: &[u8], operator: &[u8]) -> Vec<u8> {
     let [policy, operator] =
         [policy, operator].map(|raw| FieldTable::parse(raw).unwrap_or_default());
     let mut all: BTreeMap<&[u8], Value<'_>> = BTreeMap::new();
@@ -196,9 +203,11 @@ fn merged(policy: &[u8], operator: &[u8]) -> Vec<u8> {
     }
     for (key, value) in operator.iter() {
         let key = key.as_bytes();
-        let given = all.get(key).and_then(Value::as_integer);
-        let both = given.zip(value.as_integer());
-        if !both.is_some_and(|(given, operators)| stays(key, given, operators)) {
+        let policy_value = all.get(key).and_then(Value::as_integer);
+        let both = policy_value.zip(value.as_integer());
+        if !both.is_some_and(|(policy_value, operator_value)| {
+            policy_value_wins(key, policy_value, operator_value)
+        }) {
             all.insert(key, value);
         }
     }
@@ -209,13 +218,13 @@ fn merged(policy: &[u8], operator: &[u8]) -> Vec<u8> {
     builder.into_bytes()
 }
 
-fn sets(policy: &Policy, key: &str) -> bool {
+fn sets_key(policy: &Policy, key: &str) -> bool {
     let definition = FieldTable::parse(&policy.definition);
     definition.is_ok_and(|definition| definition.get(key).is_some())
 }
 
 impl Policies {
-    fn of_kind(&mut self, operator: bool) -> &mut ByName {
+    fn of_kind(&mut self, operator: bool) -> &mut PoliciesByName {
         if operator {
             &mut self.operator
         } else {
@@ -223,17 +232,17 @@ impl Policies {
         }
     }
 
-    fn effective(&self, object: Object<'_>) -> Effective<'_> {
+    fn effective(&self, object: PolicyTarget<'_>) -> EffectivePolicy<'_> {
         if self.user.is_empty() && self.operator.is_empty() {
-            return Effective::default();
+            return EffectivePolicy::default();
         }
-        let policy = chosen(&self.user, object);
-        let operator = chosen(&self.operator, object);
+        let policy = select_policy(&self.user, object);
+        let operator = select_policy(&self.operator, object);
         let raw = |policy: Option<&Policy>| policy.map_or(Vec::new(), |p| p.definition.clone());
-        Effective {
+        EffectivePolicy {
             policy: policy.map(|policy| policy.name.as_str()),
             operator_policy: operator.map(|policy| policy.name.as_str()),
-            definition: merged(&raw(policy), &raw(operator)),
+            definition: merge_definitions(&raw(policy), &raw(operator)),
         }
     }
 
@@ -242,7 +251,7 @@ impl Policies {
         if exchange.is_empty() {
             return None;
         }
-        let effective = self.effective(Object::Exchange(exchange));
+        let effective = self.effective(PolicyTarget::Exchange(exchange));
         let definition = FieldTable::parse(&effective.definition).ok()?;
         let Some(Value::LongStr(name)) = definition.get(ALTERNATE) else {
             return None;
@@ -251,13 +260,13 @@ impl Policies {
     }
 
     /// How many replicas a queue asks for: by its argument or by policy, whichever is more, as in RabbitMQ; 0 if neither says.
-    pub(crate) fn group_size(&self, queue: &Queue, level: Level) -> u32 {
+    pub(crate) fn group_size(&self, queue: &Queue, level: FeatureLevel) -> u32 {
         let by_argument = queue_arguments::group_size(&queue.arguments).unwrap_or(0);
         let kind = queue_arguments::type_name(&queue.arguments);
         if kind != queue_arguments::QUORUM {
             return by_argument;
         }
-        let effective = self.effective(Object::Queue(&queue.name, kind, level));
+        let effective = self.effective(PolicyTarget::Queue(&queue.name, kind, level));
         let definition = FieldTable::parse(&effective.definition).unwrap_or_default();
         let by_policy = definition
             .get(GROUP_SIZE)
@@ -268,7 +277,7 @@ impl Policies {
 
     fn all(&self) -> impl Iterator<Item = &Policy> {
         let all = self.user.values().chain(self.operator.values());
-        all.map(|known| &known.policy)
+        all.map(|compiled| &compiled.policy)
     }
 }
 
@@ -288,12 +297,13 @@ impl Table {
     pub(crate) fn put_policy(
         &mut self,
         policy: &Policy,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let vhost = self.vhost(&policy.vhost)?;
-        let known = Known::new(policy.clone(), self.level())?;
+        let compiled = CompiledPolicy::new(policy.clone(), self.level())?;
         // Nodes of older releases refuse it, and all have to agree.
-        if known.pattern.looks_around() && self.level() < Level::LOOKING_AROUND {
+        if compiled.pattern.needs_backtracking() && self.level() < FeatureLevel::PATTERN_LOOKAROUND
+        {
             return Err(Refusal::precondition_failed(format!(
                 "the pattern of policy '{}' looks around: that takes a newer release on all nodes",
                 policy.name
@@ -302,7 +312,7 @@ impl Table {
         let key = record::policy_key(&policy.vhost, policy.operator, &policy.name);
         let value = record::policy_value(policy);
         let by_name = self.vhosts[vhost].policies.of_kind(policy.operator);
-        let before = by_name.insert(policy.name.clone(), known);
+        let before = by_name.insert(policy.name.clone(), compiled);
         match &before {
             Some(before) if before.policy == *policy => return Ok(()),
             Some(before) => {
@@ -310,8 +320,8 @@ impl Table {
             }
             None => self.put(applied, key, value),
         }
-        applied.events.push(Event::RulesChanged);
-        self.policies_changed(vhost, before.map(|known| known.policy).as_ref());
+        applied.events.push(TableEvent::QueueSettingsChanged);
+        self.refresh_policy_caches(vhost, before.map(|compiled| compiled.policy).as_ref());
         Ok(())
     }
 
@@ -320,57 +330,65 @@ impl Table {
         vhost: &str,
         operator: bool,
         name: &str,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let number = self.vhost(vhost)?;
         let by_name = self.vhosts[number].policies.of_kind(operator);
-        if let Some(known) = by_name.remove(name) {
+        if let Some(compiled) = by_name.remove(name) {
             let key = record::policy_key(vhost, operator, name);
-            self.erase(applied, key, &record::policy_value(&known.policy));
-            applied.events.push(Event::RulesChanged);
-            self.policies_changed(number, Some(&known.policy));
+            self.erase(applied, key, &record::policy_value(&compiled.policy));
+            applied.events.push(TableEvent::QueueSettingsChanged);
+            self.refresh_policy_caches(number, Some(&compiled.policy));
         }
         Ok(())
     }
 
     /// Derives anew what is kept of policies. `gone`: one that does not hold any more.
-    fn policies_changed(&mut self, vhost: u32, gone: Option<&Policy>) {
-        let (known, level) = (&self.vhosts[vhost], self.level());
+    fn refresh_policy_caches(&mut self, vhost: u32, removed: Option<&Policy>) {
+        let (entry, level) = (&self.vhosts[vhost], self.level());
         // Most policies set neither, and then nothing is kept of any: an import of many asks none of them about each exchange and queue.
-        let matters = |key| known.policies.all().chain(gone).any(|p| sets(p, key));
-        if matters(ALTERNATE) {
-            for slot in known.exchanges.values() {
+        let is_key_used = |key| {
+            entry
+                .policies
+                .all()
+                .chain(removed)
+                .any(|p| sets_key(p, key))
+        };
+        if is_key_used(ALTERNATE) {
+            for slot in entry.exchanges.values() {
                 let exchange = &mut self.exchanges[*slot];
-                exchange.policy_alternate = known.policies.alternate(&exchange.name);
+                exchange.policy_alternate = entry.policies.alternate(&exchange.name);
             }
         }
-        if matters(GROUP_SIZE) {
-            for slot in known.queues.values() {
+        if is_key_used(GROUP_SIZE) {
+            for slot in entry.queues.values() {
                 let queue = &mut self.queues[*slot];
-                let group_size = known.policies.group_size(queue, level);
-                ask_for(&mut self.group_sizes, queue, group_size);
+                let group_size = entry.policies.group_size(queue, level);
+                set_group_size(&mut self.group_sizes, queue, group_size);
             }
         }
     }
 
     /// All policies of a table that is restored are there, or the level has changed which apply.
-    pub(crate) fn policies_loaded(&mut self) {
+    pub(crate) fn recompile_policies(&mut self) {
         let vhosts: Vec<u32> = self.vhost_numbers.values().copied().collect();
         let level = self.level();
         for vhost in vhosts {
             let Policies { user, operator } = &mut self.vhosts[vhost].policies;
-            for known in user.values_mut().chain(operator.values_mut()) {
+            for compiled in user.values_mut().chain(operator.values_mut()) {
                 // A pattern was taken at this level or a lower one, so it is taken now.
-                if let Ok(pattern) = Pattern::at(level, &known.policy.pattern, PATTERN_BYTES_MAX) {
-                    known.pattern = pattern;
+                if let Ok(pattern) =
+                    Pattern::for_level(level, &compiled.policy.pattern, PATTERN_BYTES_MAX)
+                {
+                    compiled.pattern = pattern;
                 }
             }
-            self.policies_changed(vhost, None);
+            self.refresh_policy_caches(vhost, None);
         }
     }
 
     /// The virtual host is about to go.
-    pub(crate) fn erase_policies(&mut self, vhost: u32, applied: &mut Applied) {
+    pub(crate) fn erase_policies(&mut self, vhost: u32, applied: &mut ApplyOutput) {
         let policies = std::mem::take(&mut self.vhosts[vhost].policies);
         for policy in policies.all() {
             let key = record::policy_key(&policy.vhost, policy.operator, &policy.name);
@@ -383,11 +401,11 @@ impl Table {
             .find_vhost(&policy.vhost)
             .ok_or("its virtual host is missing")?;
         let (name, operator) = (policy.name.clone(), policy.operator);
-        // The level may not be loaded yet: `policies_loaded` reads the pattern by it.
-        let known = Known::new(policy, Level::NEWEST)
+        // The level may not be loaded yet: `recompile_policies` reads the pattern by it.
+        let compiled = CompiledPolicy::new(policy, FeatureLevel::NEWEST)
             .map_err(|_| "its pattern is no regular expression")?;
         let by_name = self.vhosts[vhost].policies.of_kind(operator);
-        if by_name.insert(name, known).is_some() {
+        if by_name.insert(name, compiled).is_some() {
             return Err("it is given twice");
         }
         Ok(())
@@ -407,7 +425,7 @@ impl Table {
         &mut self,
         name: &str,
         value: &str,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let (key, new) = (record::global_key(name), record::global_value(value));
         match self.globals.insert(name.to_owned(), value.to_owned()) {
@@ -421,7 +439,7 @@ impl Table {
     pub(crate) fn delete_global(
         &mut self,
         name: &str,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         if let Some(value) = self.globals.remove(name) {
             self.erase(
@@ -440,7 +458,7 @@ impl Table {
 
     /// A virtual host's policies, or its operator policies, by name. None if there is no such virtual host.
     pub fn policies(&self, vhost: &str, operator: bool) -> impl Iterator<Item = &Policy> {
-        let known = self.find_vhost(vhost).map(|number| {
+        let entries = self.find_vhost(vhost).map(|number| {
             let policies = &self.vhosts[number].policies;
             if operator {
                 policies.operator.values()
@@ -448,7 +466,10 @@ impl Table {
                 policies.user.values()
             }
         });
-        known.into_iter().flatten().map(|known| &known.policy)
+        entries
+            .into_iter()
+            .flatten()
+            .map(|compiled| &compiled.policy)
     }
 
     /// A policy.
@@ -457,22 +478,22 @@ impl Table {
     }
 
     /// The policies in effect for an exchange. The default exchange has none.
-    pub fn policy_of_exchange(&self, vhost: &str, name: &str) -> Effective<'_> {
+    pub fn policy_of_exchange(&self, vhost: &str, name: &str) -> EffectivePolicy<'_> {
         match self.find_vhost(vhost) {
             Some(number) if !name.is_empty() => {
                 let policies = &self.vhosts[number].policies;
-                policies.effective(Object::Exchange(name))
+                policies.effective(PolicyTarget::Exchange(name))
             }
-            Some(_) | None => Effective::default(),
+            Some(_) | None => EffectivePolicy::default(),
         }
     }
 
     /// The policies in effect for a queue of this type.
-    pub fn policy_of_queue(&self, vhost: &str, name: &str, kind: &str) -> Effective<'_> {
+    pub fn policy_of_queue(&self, vhost: &str, name: &str, kind: &str) -> EffectivePolicy<'_> {
         let number = self.find_vhost(vhost);
-        number.map_or_else(Effective::default, |number| {
+        number.map_or_else(EffectivePolicy::default, |number| {
             let policies = &self.vhosts[number].policies;
-            policies.effective(Object::Queue(name, kind, self.level()))
+            policies.effective(PolicyTarget::Queue(name, kind, self.level()))
         })
     }
 

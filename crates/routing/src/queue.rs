@@ -1,14 +1,14 @@
 //! A queue's definition as the table holds it.
 
-use crate::bindings::Chain;
+use crate::bindings::ListHead;
 use std::sync::Arc;
-use warren_model::command::Place;
+use warren_model::command::QueueLocation;
 use warren_model::{QueueId, SessionId};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Queue {
     pub id: QueueId,
-    pub place: Place,
+    pub place: QueueLocation,
     /// The virtual host's slot.
     pub vhost: u32,
     pub name: Arc<str>,
@@ -20,5 +20,5 @@ pub(crate) struct Queue {
     /// How many replicas arguments and policies ask for, 0 if neither does. Kept by the table's indexes.
     pub group_size: u32,
     /// Bindings that lead here.
-    pub bound: Chain,
+    pub incoming: ListHead,
 }

@@ -7,7 +7,7 @@
 use crate::arguments::{as_text, parse};
 use crate::text;
 use warren_model::command::DeclareQueue;
-use warren_model::{Level, Refusal};
+use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::{Table, Value};
 
 /// The argument that chooses the queue's type.
@@ -25,11 +25,16 @@ pub const QUORUM: &str = "quorum";
 
 /// The names of the types that queues can have.
 pub fn queue_types() -> impl Iterator<Item = &'static str> {
-    TYPES.iter().map(|known| known.name)
+    TYPES.iter().map(|queue_type| queue_type.name)
 }
 
 /// Whether a queue of this type can be declared so.
-pub(crate) fn suits(kind: &str, durable: bool, exclusive: bool, auto_delete: bool) -> bool {
+pub(crate) fn type_allows_flags(
+    kind: &str,
+    durable: bool,
+    exclusive: bool,
+    auto_delete: bool,
+) -> bool {
     kind != QUORUM || (durable && !exclusive && !auto_delete)
 }
 
@@ -91,7 +96,7 @@ const TYPES: [QueueType; 2] = [
 
 /// Arguments that every type knows from level 3 on. Before, nodes of older releases take or refuse
 /// them as the types above say, and all have to agree.
-const OF_ALL_TYPES: [&str; 6] = [
+const COMMON_ARGUMENTS: [&str; 6] = [
     "x-consumer-timeout",
     "x-delayed-retry-type",
     "x-delayed-retry-min",
@@ -101,11 +106,11 @@ const OF_ALL_TYPES: [&str; 6] = [
 ];
 
 impl QueueType {
-    fn known(&self, level: Level) -> impl Iterator<Item = &'static str> {
-        let later = OF_ALL_TYPES
+    fn supported_arguments(&self, level: FeatureLevel) -> impl Iterator<Item = &'static str> {
+        let later = COMMON_ARGUMENTS
             .iter()
-            .filter(move |_| level >= Level::QUEUE_RULES);
-        let latest = (level >= Level::CAUSES).then_some("x-consumer-disconnected-timeout");
+            .filter(move |_| level >= FeatureLevel::QUEUE_SETTINGS);
+        let latest = (level >= FeatureLevel::CAUSES).then_some("x-consumer-disconnected-timeout");
         self.arguments.iter().chain(later).copied().chain(latest)
     }
 }
@@ -122,7 +127,9 @@ const STREAM_ONLY: [&str; 4] = [
 type Reason = String;
 
 fn find_type(name: &[u8]) -> Option<&'static QueueType> {
-    TYPES.iter().find(|known| known.name.as_bytes() == name)
+    TYPES
+        .iter()
+        .find(|queue_type| queue_type.name.as_bytes() == name)
 }
 
 /// The type of a queue with these arguments, which were checked when it was declared.
@@ -145,13 +152,13 @@ pub(crate) fn group_size(arguments: &[u8]) -> Option<u32> {
         return None;
     }
     let table = Table::parse(arguments).ok()?;
-    let size = not_negative(&table.get(GROUP_SIZE)?).ok()?;
+    let size = non_negative(&table.get(GROUP_SIZE)?).ok()?;
     Some(u32::try_from(size).unwrap_or(u32::MAX))
 }
 
 /// The arguments that two declares of a queue must agree on.
-pub(crate) fn compared(arguments: &[u8], level: Level) -> Vec<&'static str> {
-    type_of(arguments).known(level).collect()
+pub(crate) fn compared_arguments(arguments: &[u8], level: FeatureLevel) -> Vec<&'static str> {
+    type_of(arguments).supported_arguments(level).collect()
 }
 
 /// Whether naming this type is the same as naming none.
@@ -172,17 +179,18 @@ pub(crate) fn check_server_named(arguments: &[u8]) -> Result<(), Refusal> {
 }
 
 /// Refuses (406) values that nothing obeys, and that [`check`] must let pass since logs have them.
-pub(crate) fn check_obeyed(declare: &DeclareQueue) -> Result<(), Refusal> {
+pub(crate) fn check_supported_values(declare: &DeclareQueue) -> Result<(), Refusal> {
     let table = parse(&declare.arguments)?;
     for argument in [VERSION, "x-queue-mode", "x-queue-master-locator"] {
         if let Some(value) = table.get(argument) {
-            obeyed(argument, &value).map_err(|reason| invalid(declare, argument, &reason))?;
+            check_supported_value(argument, &value)
+                .map_err(|reason| invalid(declare, argument, &reason))?;
         }
     }
     Ok(())
 }
 
-fn obeyed(argument: &str, value: &Value<'_>) -> Result<(), Reason> {
+fn check_supported_value(argument: &str, value: &Value<'_>) -> Result<(), Reason> {
     match argument {
         VERSION => match integer(value)? {
             version if version == i128::from(QUEUE_VERSION) => Ok(()),
@@ -200,14 +208,14 @@ fn obeyed(argument: &str, value: &Value<'_>) -> Result<(), Reason> {
 }
 
 fn check_locator(value: &Value<'_>) -> Result<(), Reason> {
-    let known = [
+    let locators = [
         "client-local",
         "balanced",
         "random",
         "least-leaders",
         "min-masters",
     ];
-    one_of(value, &known, "invalid_queue_locator_arg")
+    one_of(value, &locators, "invalid_queue_locator_arg")
 }
 
 fn unsupported_version(version: i128) -> Reason {
@@ -220,7 +228,7 @@ fn invalid(declare: &DeclareQueue, argument: &str, reason: &str) -> Refusal {
 }
 
 /// Checks the arguments of a queue that is to be created.
-pub(crate) fn check(declare: &DeclareQueue, level: Level) -> Result<(), Refusal> {
+pub(crate) fn check(declare: &DeclareQueue, level: FeatureLevel) -> Result<(), Refusal> {
     let table = parse(&declare.arguments)?;
     let queue = text::queue(&declare.vhost, &declare.name);
     if let Some(value) = table
@@ -236,14 +244,17 @@ pub(crate) fn check(declare: &DeclareQueue, level: Level) -> Result<(), Refusal>
         None => &TYPES[0],
         Some(value) => named_type(&value).map_err(|reason| invalid(declare, TYPE, &reason))?,
     };
-    for argument in kind.known(level) {
+    for argument in kind.supported_arguments(level) {
         if let Some(value) = table.get(argument) {
             check_value(argument, &value, table)
                 .map_err(|reason| invalid(declare, argument, &reason))?;
         }
     }
     let foreign = |key: &[u8]| {
-        !kind.known(level).any(|known| known.as_bytes() == key) && is_known_somewhere(key)
+        !kind
+            .supported_arguments(level)
+            .any(|argument| argument.as_bytes() == key)
+            && is_argument_of_any_type(key)
     };
     if let Some((key, _)) = table.iter().find(|(key, _)| foreign(key.as_bytes())) {
         let key = String::from_utf8_lossy(key.as_bytes());
@@ -267,12 +278,12 @@ pub(crate) fn check(declare: &DeclareQueue, level: Level) -> Result<(), Refusal>
     Ok(())
 }
 
-fn is_known_somewhere(key: &[u8]) -> bool {
+fn is_argument_of_any_type(key: &[u8]) -> bool {
     let mut all = TYPES
         .iter()
-        .flat_map(|known| known.arguments)
+        .flat_map(|queue_type| queue_type.arguments)
         .chain(&STREAM_ONLY);
-    all.any(|known| known.as_bytes() == key)
+    all.any(|argument| argument.as_bytes() == key)
 }
 
 fn named_type(value: &Value<'_>) -> Result<&'static QueueType, Reason> {
@@ -307,20 +318,20 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
         | "x-max-in-memory-length"
         | "x-max-in-memory-bytes"
         | "x-consumer-disconnected-timeout"
-        | "x-consumer-timeout" => not_negative(value).map(drop),
-        "x-max-priority" => match not_negative(value)? {
+        | "x-consumer-timeout" => non_negative(value).map(drop),
+        "x-max-priority" => match non_negative(value)? {
             priority if priority > PRIORITY_MAX => {
                 Err(format!("{{max_value_exceeded,{priority}}}"))
             }
             _ => Ok(()),
         },
-        GROUP_SIZE => match not_negative(value)? {
+        GROUP_SIZE => match non_negative(value)? {
             0 => Err("{value_zero,0}".to_owned()),
             _ => Ok(()),
         },
         "x-delivery-limit" => integer(value).map(drop),
-        // Logs and exports have queues of version 1: see `check_obeyed`.
-        VERSION => match not_negative(value)? {
+        // Logs and exports have queues of version 1: see `check_supported_values`.
+        VERSION => match non_negative(value)? {
             1 | 2 => Ok(()),
             other => Err(unsupported_version(other)),
         },
@@ -360,7 +371,7 @@ fn integer(value: &Value<'_>) -> Result<i128, Reason> {
         .ok_or_else(|| format!("\"expected integer, got {}\"", value.type_name()))
 }
 
-fn not_negative(value: &Value<'_>) -> Result<i128, Reason> {
+fn non_negative(value: &Value<'_>) -> Result<i128, Reason> {
     match integer(value)? {
         number if number < 0 => Err(format!("{{value_negative,{number}}}")),
         number => Ok(number),
@@ -379,15 +390,16 @@ pub fn check_consumer(vhost: &str, queue: &str, arguments: &[u8]) -> Result<(), 
             text::queue(vhost, queue)
         ))
     };
-    let expected =
-        |what: &str, value: &Value<'_>| format!("\"expected {what}, got {}\"", value.type_name());
+    let expected = |type_name: &str, value: &Value<'_>| {
+        format!("\"expected {type_name}, got {}\"", value.type_name())
+    };
     if let Some(value) = table.get("x-priority")
         && integer(&value).is_err()
     {
         return Err(invalid("x-priority", &expected("integer", &value)));
     }
     if let Some(value) = table.get("x-consumer-timeout") {
-        not_negative(&value).map_err(|reason| invalid("x-consumer-timeout", &reason))?;
+        non_negative(&value).map_err(|reason| invalid("x-consumer-timeout", &reason))?;
     }
     if let Some(value) = table.get("x-cancel-on-ha-failover")
         && !matches!(value, Value::Bool(_))

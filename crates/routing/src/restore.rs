@@ -4,10 +4,10 @@
 //! Cost: a million bindings are rebuilt in a second or two, most of it hashing the records for the digest.
 
 use crate::arguments;
-use crate::bindings::{Chain, End};
+use crate::bindings::{End, ListHead};
 use crate::exchange::Exchange;
 use crate::queue::Queue;
-use crate::record::{self, BadTable, BindingKey, Record};
+use crate::record::{self, BindingKey, Record, RoutingRecordError};
 use crate::table::Table;
 
 impl Table {
@@ -24,7 +24,7 @@ impl Table {
             .values()
             .map(|node| (record::node_key(node.id), record::node_value(node)));
         let shards = self
-            .shards
+            .shard_overrides
             .iter()
             .map(|(shard, node)| (record::shard_key(*shard), record::shard_value(*node)));
         let placements = self.placements.iter().map(|(shard, placed)| {
@@ -48,10 +48,10 @@ impl Table {
             .vhost_numbers
             .keys()
             .map(|name| (record::vhost_key(name), record::vhost_value()));
-        let permissions = self.permissions().map(|known| {
+        let permissions = self.permissions().map(|permission| {
             (
-                record::permission_key(&known.user, &known.vhost),
-                record::permission_value(known),
+                record::permission_key(&permission.user, &permission.vhost),
+                record::permission_value(permission),
             )
         });
         cluster
@@ -61,7 +61,7 @@ impl Table {
             .chain(users)
             .chain(vhosts)
             .chain(permissions)
-            .chain(self.definitions())
+            .chain(self.topology_records())
             .chain(self.policy_records())
             .chain(self.global_records())
             .chain(self.topic_permission_records())
@@ -73,7 +73,7 @@ impl Table {
             .chain(level)
     }
 
-    fn definitions(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
+    fn topology_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         let numbers = || self.vhost_numbers.values().copied();
         let exchanges = numbers().flat_map(|number| {
             let vhost = &self.vhosts[number];
@@ -106,7 +106,7 @@ impl Table {
     pub fn restore(
         records: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
         index: u64,
-    ) -> Result<Self, BadTable> {
+    ) -> Result<Self, RoutingRecordError> {
         let mut table = Self {
             index,
             ..Self::default()
@@ -115,46 +115,52 @@ impl Table {
             table.load(&key, &value)?;
             table.digest.add(&key, &value);
         }
-        table.policies_loaded();
+        table.recompile_policies();
         Ok(table)
     }
 
-    fn load(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadTable> {
-        let unfit = |what| BadTable::Unfit {
+    fn load(&mut self, key: &[u8], value: &[u8]) -> Result<(), RoutingRecordError> {
+        let inconsistent = |reason| RoutingRecordError::Inconsistent {
             key: key.escape_ascii().to_string(),
-            what,
+            what: reason,
         };
-        let twice = |before: bool| {
-            if before {
-                Err(unfit("it is given twice"))
+        let reject_duplicate = |existed: bool| {
+            if existed {
+                Err(inconsistent("it is given twice"))
             } else {
                 Ok(())
             }
         };
         match Record::decode(key, value)? {
-            Record::Cluster { id, shards } => twice(self.cluster.replace((id, shards)).is_some()),
-            Record::Epoch(epoch) => twice(std::mem::replace(&mut self.epoch, epoch) > 0),
-            Record::Level(level) => twice(self.level.replace(level).is_some()),
-            Record::Node(node) => twice(self.nodes.insert(node.id, node).is_some()),
-            Record::Shard(shard, node) => twice(self.shards.insert(shard, node).is_some()),
+            Record::Cluster { id, shards } => {
+                reject_duplicate(self.cluster.replace((id, shards)).is_some())
+            }
+            Record::Epoch(epoch) => reject_duplicate(std::mem::replace(&mut self.epoch, epoch) > 0),
+            Record::Level(level) => reject_duplicate(self.level.replace(level).is_some()),
+            Record::Node(node) => reject_duplicate(self.nodes.insert(node.id, node).is_some()),
+            Record::Shard(shard, node) => {
+                reject_duplicate(self.shard_overrides.insert(shard, node).is_some())
+            }
             Record::Placement(shard, placed) => {
-                twice(self.placements.insert(shard, placed).is_some())
+                reject_duplicate(self.placements.insert(shard, placed).is_some())
             }
             Record::Draining(node) => {
                 if !self.nodes.contains_key(&node) {
-                    return Err(unfit("its node is missing"));
+                    return Err(inconsistent("its node is missing"));
                 }
-                twice(!self.draining.insert(node))
+                reject_duplicate(!self.draining.insert(node))
             }
-            Record::User(user) => twice(self.users.insert(user.name.clone(), user).is_some()),
+            Record::User(user) => {
+                reject_duplicate(self.users.insert(user.name.clone(), user).is_some())
+            }
             Record::Vhost(name) => {
-                twice(self.find_vhost(&name).is_some())?;
+                reject_duplicate(self.find_vhost(&name).is_some())?;
                 self.index_vhost(&name);
                 Ok(())
             }
             Record::Permission(permission) => {
                 let by_vhost = self.permissions.entry(permission.user.clone()).or_default();
-                twice(
+                reject_duplicate(
                     by_vhost
                         .insert(permission.vhost.clone(), permission)
                         .is_some(),
@@ -171,8 +177,8 @@ impl Table {
             } => {
                 let number = self
                     .find_vhost(&vhost)
-                    .ok_or_else(|| unfit("its virtual host is missing"))?;
-                twice(self.find_exchange(number, name.as_bytes()).is_some())?;
+                    .ok_or_else(|| inconsistent("its virtual host is missing"))?;
+                reject_duplicate(self.find_exchange(number, name.as_bytes()).is_some())?;
                 let exchange = Exchange::new(
                     number,
                     &name,
@@ -181,15 +187,15 @@ impl Table {
                     arguments,
                     &vhost,
                 )
-                .map_err(|_| unfit("this release cannot make such an exchange"))?;
+                .map_err(|_| inconsistent("this release cannot make such an exchange"))?;
                 self.index_exchange(exchange);
                 Ok(())
             }
             Record::Queue { vhost, name, queue } => {
                 let number = self
                     .find_vhost(&vhost)
-                    .ok_or_else(|| unfit("its virtual host is missing"))?;
-                twice(
+                    .ok_or_else(|| inconsistent("its virtual host is missing"))?;
+                reject_duplicate(
                     self.find_queue(number, name.as_bytes()).is_some()
                         || self.find_queue_id(queue.id).is_some(),
                 )?;
@@ -203,27 +209,33 @@ impl Table {
                     exclusive: queue.exclusive,
                     arguments: queue.arguments.into(),
                     group_size: 0,
-                    bound: Chain::default(),
+                    incoming: ListHead::default(),
                 });
                 Ok(())
             }
-            Record::Binding(binding) => self.load_binding(&binding).map_err(unfit),
-            Record::Policy(policy) => self.load_policy(policy).map_err(unfit),
-            Record::TopicPermission(permission) => twice(self.load_topic_permission(permission)),
+            Record::Binding(binding) => self.load_binding(&binding).map_err(inconsistent),
+            Record::Policy(policy) => self.load_policy(policy).map_err(inconsistent),
+            Record::TopicPermission(permission) => {
+                reject_duplicate(self.load_topic_permission(permission))
+            }
             Record::VhostLimits(vhost, limits) => {
-                self.load_vhost_limits(&vhost, limits).map_err(unfit)
+                self.load_vhost_limits(&vhost, limits).map_err(inconsistent)
             }
-            Record::UserLimits(user, limits) => self.load_user_limits(user, limits).map_err(unfit),
-            Record::VhostDetails(vhost, details) => {
-                self.load_vhost_details(&vhost, details).map_err(unfit)
+            Record::UserLimits(user, limits) => {
+                self.load_user_limits(user, limits).map_err(inconsistent)
             }
+            Record::VhostDetails(vhost, details) => self
+                .load_vhost_details(&vhost, details)
+                .map_err(inconsistent),
             Record::Parameter(parameter, value) => {
                 if self.find_vhost(&parameter.vhost).is_none() {
-                    return Err(unfit("its virtual host is missing"));
+                    return Err(inconsistent("its virtual host is missing"));
                 }
-                twice(self.parameters.insert(parameter, value).is_some())
+                reject_duplicate(self.parameters.insert(parameter, value).is_some())
             }
-            Record::Global { name, value } => twice(self.globals.insert(name, value).is_some()),
+            Record::Global { name, value } => {
+                reject_duplicate(self.globals.insert(name, value).is_some())
+            }
         }
     }
 

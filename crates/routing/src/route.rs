@@ -11,7 +11,7 @@ use crate::exchange::{BadProperties, Lookup, Matcher, Message, Scratch};
 use crate::hash::NumberSet;
 use crate::table::Table;
 use crate::text;
-use warren_model::command::Place;
+use warren_model::command::QueueLocation;
 use warren_model::{QueueId, Refusal};
 
 /// A message as far as routing looks at it.
@@ -31,14 +31,14 @@ pub struct Publish<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct Route {
     /// The queues, each once, by id.
-    pub queues: Vec<Target>,
+    pub queues: Vec<RouteTarget>,
     /// Whether the result depends on the exchange and the keys alone, so that it may be kept for as long as the table does not change.
     pub cacheable: bool,
     /// The queues among them that lie behind an exchange of the type `x-delayed-message`.
     delayed: Vec<QueueId>,
-    delaying: Vec<u32>,
+    delayed_exchanges: Vec<u32>,
     hits: Vec<End>,
-    waiting: Vec<u32>,
+    pending: Vec<u32>,
     visited: NumberSet,
     scratch: Scratch,
 }
@@ -52,11 +52,11 @@ impl Route {
 
 /// A queue that a message goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Target {
+pub struct RouteTarget {
     /// Its id.
     pub id: QueueId,
     /// Where its contents live.
-    pub place: Place,
+    pub place: QueueLocation,
 }
 
 /// Why a message cannot be routed at all.
@@ -108,7 +108,7 @@ impl Table {
     /// If the exchange does not exist or is internal, or the properties are malformed and an exchange had to look at them. The queues
     /// found so far are then meaningless.
     pub fn route(&self, publish: &Publish<'_>, out: &mut Route) -> Result<(), RouteError> {
-        self.route_from(self.entrance(publish), publish, out)
+        self.route_from(self.resolve_exchange(publish), publish, out)
     }
 
     /// The same for a message of the broker's own, which may enter by an internal exchange.
@@ -120,40 +120,40 @@ impl Table {
         publish: &Publish<'_>,
         out: &mut Route,
     ) -> Result<(), RouteError> {
-        self.route_from(self.any_entrance(publish), publish, out)
+        self.route_from(self.resolve_any_exchange(publish), publish, out)
     }
 
     fn route_from(
         &self,
-        entrance: Result<(u32, Option<u32>), RouteError>,
+        start: Result<(u32, Option<u32>), RouteError>,
         publish: &Publish<'_>,
         out: &mut Route,
     ) -> Result<(), RouteError> {
         out.queues.clear();
         out.delayed.clear();
-        out.delaying.clear();
+        out.delayed_exchanges.clear();
         out.cacheable = true;
         out.hits.clear();
-        let (vhost, first) = entrance?;
+        let (vhost, first) = start?;
         let Some(first) = first else {
             self.route_by_queue_name(vhost, publish.routing_keys, &mut out.hits);
-            self.collect(out);
+            self.collect_targets(out);
             return Ok(());
         };
         out.visited.clear();
         out.visited.insert(first);
-        out.waiting.clear();
-        out.waiting.push(first);
+        out.pending.clear();
+        out.pending.push(first);
         let message = Message::new(publish.routing_keys, publish.properties);
-        while let Some(slot) = out.waiting.pop() {
+        while let Some(slot) = out.pending.pop() {
             if matches!(self.exchanges[slot].matcher, Matcher::Delayed(_)) {
-                out.delaying.push(slot);
+                out.delayed_exchanges.push(slot);
             } else {
                 self.visit(slot, &message, out)?;
             }
         }
-        self.collect(out);
-        if !out.delaying.is_empty() {
+        self.collect_targets(out);
+        if !out.delayed_exchanges.is_empty() {
             self.route_delayed(&message, out)?;
         }
         Ok(())
@@ -161,8 +161,8 @@ impl Table {
 
     fn route_delayed(&self, message: &Message<'_>, out: &mut Route) -> Result<(), RouteError> {
         out.hits.clear();
-        out.waiting.append(&mut out.delaying);
-        while let Some(slot) = out.waiting.pop() {
+        out.pending.append(&mut out.delayed_exchanges);
+        while let Some(slot) = out.pending.pop() {
             self.visit(slot, message, out)?;
         }
         let ids = out
@@ -172,13 +172,16 @@ impl Table {
         let is_new = |id: &QueueId| out.queues.binary_search_by_key(id, |q| q.id).is_err();
         out.delayed.extend(ids.filter(is_new));
         out.delayed.sort_unstable();
-        self.collect(out);
+        self.collect_targets(out);
         Ok(())
     }
 
     /// The virtual host, and the exchange that the message enters by; `None` is the default exchange.
-    pub(crate) fn entrance(&self, publish: &Publish<'_>) -> Result<(u32, Option<u32>), RouteError> {
-        let (vhost, first) = self.any_entrance(publish)?;
+    pub(crate) fn resolve_exchange(
+        &self,
+        publish: &Publish<'_>,
+    ) -> Result<(u32, Option<u32>), RouteError> {
+        let (vhost, first) = self.resolve_any_exchange(publish)?;
         if first.is_some_and(|slot| self.exchanges[slot].internal) {
             return Err(RouteError::Internal {
                 vhost: publish.vhost.to_owned(),
@@ -189,7 +192,10 @@ impl Table {
     }
 
     /// The same, be the exchange internal or not.
-    fn any_entrance(&self, publish: &Publish<'_>) -> Result<(u32, Option<u32>), RouteError> {
+    fn resolve_any_exchange(
+        &self,
+        publish: &Publish<'_>,
+    ) -> Result<(u32, Option<u32>), RouteError> {
         let missing = || RouteError::NoExchange {
             vhost: publish.vhost.to_owned(),
             exchange: String::from_utf8_lossy(publish.exchange).into_owned(),
@@ -216,7 +222,7 @@ impl Table {
         let lookup = Lookup {
             bindings: &self.bindings,
             names: &self.names,
-            sources: exchange.sources,
+            outgoing: exchange.outgoing,
             message,
         };
         out.cacheable &= !exchange.matcher.reads_message();
@@ -227,7 +233,7 @@ impl Table {
             if let Some(alternate) = self.alternate(slot)
                 && out.visited.insert(alternate)
             {
-                out.waiting.push(alternate);
+                out.pending.push(alternate);
             }
             return Ok(());
         }
@@ -239,7 +245,7 @@ impl Table {
                     out.hits[kept] = hit;
                     kept += 1;
                 }
-                Some(bound) if out.visited.insert(bound) => out.waiting.push(bound),
+                Some(bound) if out.visited.insert(bound) => out.pending.push(bound),
                 Some(_) => {}
             }
         }
@@ -261,14 +267,14 @@ impl Table {
         );
     }
 
-    fn collect(&self, out: &mut Route) {
+    fn collect_targets(&self, out: &mut Route) {
         let targets = out
             .hits
             .iter()
             .filter_map(|hit| hit.as_queue())
             .map(|slot| {
                 let queue = &self.queues[slot];
-                Target {
+                RouteTarget {
                     id: queue.id,
                     place: queue.place,
                 }

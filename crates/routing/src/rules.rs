@@ -1,7 +1,7 @@
 //! A queue's [`Rules`], merged from its arguments, its policy and its operator policy.
 //!
 //! [`KEYS`] lists every rule under its name in policies; the argument is that name behind `x-`.
-//! Where both say something, the key's [`Merge`] decides, as in RabbitMQ. A value of the wrong type
+//! Where both say something, the key's [`MergeRule`] decides, as in RabbitMQ. A value of the wrong type
 //! counts as absent: releases that gave it no effect may have stored it.
 
 use crate::arguments::as_text;
@@ -9,18 +9,18 @@ use crate::queue_arguments::QUORUM;
 use crate::table::Table;
 use crate::view::QueueView;
 use warren_model::command::DeclareQueue;
-use warren_model::rules::{DeadLetters, Overflow, Retry, Strategy};
-use warren_model::{Level, Rules};
+use warren_model::rules::{DeadLetterStrategy, DeadLetterTarget, DelayedRetry, Overflow};
+use warren_model::{FeatureLevel, QueueSettings};
 use warren_protocol::{OwnedValue, Table as FieldTable, Value};
 
 /// Failed deliveries that a message of a quorum queue survives, unless the queue says otherwise.
-const DELIVERY_LIMIT: i128 = 20;
+const DEFAULT_DELIVERY_LIMIT: i128 = 20;
 /// The first pause of a queue that asks for delayed retry, and names no minimum.
-const RETRY_MIN_MS: u64 = 1000;
+const DEFAULT_RETRY_MIN_MS: u64 = 1000;
 
 /// Which one applies of an argument and a policy's key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Merge {
+enum MergeRule {
     /// A negative number is no limit, and yields.
     Lower,
     Higher,
@@ -30,45 +30,45 @@ enum Merge {
     ArgumentOnly,
 }
 
-const KEYS: [(&str, Merge); 21] = [
-    ("message-ttl", Merge::Lower),
-    ("expiry", Merge::Argument),
-    ("expires", Merge::Lower),
-    ("max-length", Merge::Lower),
-    ("max-length-bytes", Merge::Lower),
-    ("overflow", Merge::PolicyIfQuorum),
-    ("queue-mode", Merge::Argument),
-    ("max-in-memory-length", Merge::Lower),
-    ("max-in-memory-bytes", Merge::Lower),
-    ("dead-letter-exchange", Merge::Argument),
-    ("dead-letter-routing-key", Merge::Argument),
-    ("dead-letter-strategy", Merge::Argument),
-    ("max-priority", Merge::ArgumentOnly),
-    ("delivery-limit", Merge::Lower),
-    ("delayed-retry-type", Merge::Argument),
-    ("delayed-retry-min", Merge::Higher),
-    ("delayed-retry-max", Merge::Lower),
-    ("delayed-retry-multiplier", Merge::Argument),
-    ("consumer-timeout", Merge::Lower),
-    ("consumer-disconnected-timeout", Merge::Lower),
-    ("single-active-consumer", Merge::ArgumentOnly),
+const KEYS: [(&str, MergeRule); 21] = [
+    ("message-ttl", MergeRule::Lower),
+    ("expiry", MergeRule::Argument),
+    ("expires", MergeRule::Lower),
+    ("max-length", MergeRule::Lower),
+    ("max-length-bytes", MergeRule::Lower),
+    ("overflow", MergeRule::PolicyIfQuorum),
+    ("queue-mode", MergeRule::Argument),
+    ("max-in-memory-length", MergeRule::Lower),
+    ("max-in-memory-bytes", MergeRule::Lower),
+    ("dead-letter-exchange", MergeRule::Argument),
+    ("dead-letter-routing-key", MergeRule::Argument),
+    ("dead-letter-strategy", MergeRule::Argument),
+    ("max-priority", MergeRule::ArgumentOnly),
+    ("delivery-limit", MergeRule::Lower),
+    ("delayed-retry-type", MergeRule::Argument),
+    ("delayed-retry-min", MergeRule::Higher),
+    ("delayed-retry-max", MergeRule::Lower),
+    ("delayed-retry-multiplier", MergeRule::Argument),
+    ("consumer-timeout", MergeRule::Lower),
+    ("consumer-disconnected-timeout", MergeRule::Lower),
+    ("single-active-consumer", MergeRule::ArgumentOnly),
 ];
 
 /// Whether a queue's argument of this name sets a rule.
-pub fn is_rule_argument(name: &str) -> bool {
+pub fn is_setting_argument(name: &str) -> bool {
     KEYS.iter()
         .any(|(key, _)| name.strip_prefix("x-") == Some(key))
 }
 
 /// Whether a policy's key of this name sets a rule.
-pub fn is_rule_key(name: &str) -> bool {
+pub fn is_setting_policy_key(name: &str) -> bool {
     KEYS.iter()
-        .any(|(key, merge)| *key == name && *merge != Merge::ArgumentOnly)
+        .any(|(key, merge)| *key == name && *merge != MergeRule::ArgumentOnly)
 }
 
 /// Where a rule comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RuleSource {
+pub enum SettingSource {
     /// An argument of the queue.
     Argument,
     /// Its policy.
@@ -78,7 +78,7 @@ pub enum RuleSource {
 }
 
 /// A queue's arguments beside what its policies say.
-struct Given<'a> {
+struct SettingInputs<'a> {
     arguments: FieldTable<'a>,
     policies: FieldTable<'a>,
     quorum: bool,
@@ -86,13 +86,13 @@ struct Given<'a> {
 
 impl Table {
     /// A queue's rules. It has none before all nodes of the cluster can obey them.
-    pub fn rules(&self, queue: &QueueView<'_>) -> Rules {
+    pub fn queue_settings(&self, queue: &QueueView<'_>) -> QueueSettings {
         let policies = self.policy_of_queue(queue.vhost, queue.name, queue.kind);
         let is_plain = queue.arguments.is_empty() && policies.definition.is_empty();
-        if is_plain || self.level() < Level::QUEUE_RULES {
-            return Rules::default();
+        if is_plain || self.level() < FeatureLevel::QUEUE_SETTINGS {
+            return QueueSettings::default();
         }
-        Given::new(queue, &policies.definition).rules()
+        SettingInputs::new(queue, &policies.definition).to_settings()
     }
 
     /// Whether a queue that is declared so must live in a shard: only those have a disk.
@@ -104,25 +104,27 @@ impl Table {
             let arguments = FieldTable::parse(&declare.arguments).unwrap_or_default();
             (arguments.get("x-queue-mode")).is_some_and(|mode| as_text(&mode) == Some(b"lazy"))
         };
-        declare.durable || self.level() >= Level::QUEUE_RULES && is_lazy()
+        declare.durable || self.level() >= FeatureLevel::QUEUE_SETTINGS && is_lazy()
     }
 
     /// The values that make a queue's rules, by their names in policies, and where each comes from.
-    pub fn rule_sources(
+    pub fn setting_sources(
         &self,
         queue: &QueueView<'_>,
-    ) -> Vec<(&'static str, OwnedValue, RuleSource)> {
+    ) -> Vec<(&'static str, OwnedValue, SettingSource)> {
         let policies = self.policy_of_queue(queue.vhost, queue.name, queue.kind);
-        let given = Given::new(queue, &policies.definition);
-        let operators = policies
+        let inputs = SettingInputs::new(queue, &policies.definition);
+        let operator_definition = policies
             .operator_policy
             .and_then(|name| self.policy(queue.vhost, true, name));
-        let operators = operators.and_then(|policy| FieldTable::parse(&policy.definition).ok());
+        let operator_definition =
+            operator_definition.and_then(|policy| FieldTable::parse(&policy.definition).ok());
         let sourced = |key| {
-            let (value, mut source) = given.chosen(key)?;
-            if source == RuleSource::Policy && operators.and_then(|all| all.get(key)) == Some(value)
+            let (value, mut source) = inputs.resolve(key)?;
+            if source == SettingSource::Policy
+                && operator_definition.and_then(|all| all.get(key)) == Some(value)
             {
-                source = RuleSource::OperatorPolicy;
+                source = SettingSource::OperatorPolicy;
             }
             Some((key, value.to_owned_value(), source))
         };
@@ -130,7 +132,7 @@ impl Table {
     }
 }
 
-impl<'a> Given<'a> {
+impl<'a> SettingInputs<'a> {
     fn new(queue: &QueueView<'a>, policies: &'a [u8]) -> Self {
         Self {
             arguments: FieldTable::parse(queue.arguments).unwrap_or_default(),
@@ -139,12 +141,12 @@ impl<'a> Given<'a> {
         }
     }
 
-    fn rules(&self) -> Rules {
+    fn to_settings(&self) -> QueueSettings {
         let limit = self
             .value("delivery-limit")
             .and_then(|limit| limit.as_integer());
-        let limit = Some(limit.unwrap_or(DELIVERY_LIMIT)).filter(|_| self.quorum);
-        Rules {
+        let limit = Some(limit.unwrap_or(DEFAULT_DELIVERY_LIMIT)).filter(|_| self.quorum);
+        QueueSettings {
             quorum: self.quorum,
             message_ttl_ms: self.number("message-ttl"),
             exact_expiry: self.text("expiry") == Some(b"exact"),
@@ -173,19 +175,19 @@ impl<'a> Given<'a> {
         }
     }
 
-    fn dead_letters(&self) -> Option<DeadLetters> {
-        Some(DeadLetters {
+    fn dead_letters(&self) -> Option<DeadLetterTarget> {
+        Some(DeadLetterTarget {
             exchange: self.text("dead-letter-exchange")?.to_vec(),
             routing_key: self.text("dead-letter-routing-key").map(<[u8]>::to_vec),
             strategy: match self.text("dead-letter-strategy") {
-                Some(b"at-most-once") => Some(Strategy::AtMostOnce),
-                Some(b"at-least-once") => Some(Strategy::AtLeastOnce),
+                Some(b"at-most-once") => Some(DeadLetterStrategy::AtMostOnce),
+                Some(b"at-least-once") => Some(DeadLetterStrategy::AtLeastOnce),
                 Some(_) | None => None,
             },
         })
     }
 
-    fn retry(&self) -> Option<Retry> {
+    fn retry(&self) -> Option<DelayedRetry> {
         let (after_failure, after_return) = match self.text("delayed-retry-type")? {
             b"all" => (true, true),
             b"failed" => (true, false),
@@ -193,13 +195,15 @@ impl<'a> Given<'a> {
             _ => return None,
         };
         let max_ms = self.number("delayed-retry-max");
-        let usual_ms = max_ms.map_or(RETRY_MIN_MS, |max_ms| max_ms.min(RETRY_MIN_MS));
-        let min_ms = self.number("delayed-retry-min").unwrap_or(usual_ms);
+        let default_min_ms = max_ms.map_or(DEFAULT_RETRY_MIN_MS, |max_ms| {
+            max_ms.min(DEFAULT_RETRY_MIN_MS)
+        });
+        let min_ms = self.number("delayed-retry-min").unwrap_or(default_min_ms);
         let multiplier = self.value("delayed-retry-multiplier");
         let multiplier_thousandths = multiplier.and_then(|value| multiplier_thousandths(&value));
         // Without a maximum RabbitMQ's pauses do not grow, which no multiplier can mean.
         let unlimited = multiplier_thousandths.map_or(min_ms, |_| u64::MAX);
-        Some(Retry {
+        Some(DelayedRetry {
             after_failure,
             after_return,
             min_ms,
@@ -209,7 +213,7 @@ impl<'a> Given<'a> {
     }
 
     fn number(&self, key: &str) -> Option<u64> {
-        natural(&self.value(key)?)
+        as_u64(&self.value(key)?)
     }
 
     fn text(&self, key: &str) -> Option<&'a [u8]> {
@@ -217,26 +221,29 @@ impl<'a> Given<'a> {
     }
 
     fn value(&self, key: &str) -> Option<Value<'a>> {
-        self.chosen(key).map(|(value, _)| value)
+        self.resolve(key).map(|(value, _)| value)
     }
 
-    fn chosen(&self, key: &str) -> Option<(Value<'a>, RuleSource)> {
-        let (_, merge) = *KEYS.iter().find(|(known, _)| *known == key)?;
+    fn resolve(&self, key: &str) -> Option<(Value<'a>, SettingSource)> {
+        let (_, merge) = *KEYS.iter().find(|(name, _)| *name == key)?;
         let mut arguments = self.arguments.iter();
         let argument =
             arguments.find(|(name, _)| name.as_bytes().strip_prefix(b"x-") == Some(key.as_bytes()));
-        let argument = argument.map(|(_, value)| (value, RuleSource::Argument));
+        let argument = argument.map(|(_, value)| (value, SettingSource::Argument));
         let policy = self
             .policies
             .get(key)
-            .filter(|_| merge != Merge::ArgumentOnly);
-        let policy = policy.map(|value| (value, RuleSource::Policy));
-        let [of_argument, of_policy] = [argument, policy].map(|given| natural(&given?.0));
+            .filter(|_| merge != MergeRule::ArgumentOnly);
+        let policy = policy.map(|value| (value, SettingSource::Policy));
+        let [argument_value, policy_value] =
+            [argument, policy].map(|candidate| as_u64(&candidate?.0));
         let policy_wins = match merge {
-            Merge::Lower => of_policy.unwrap_or(u64::MAX) < of_argument.unwrap_or(u64::MAX),
-            Merge::Higher => of_policy > of_argument,
-            Merge::PolicyIfQuorum => self.quorum,
-            Merge::Argument | Merge::ArgumentOnly => false,
+            MergeRule::Lower => {
+                policy_value.unwrap_or(u64::MAX) < argument_value.unwrap_or(u64::MAX)
+            }
+            MergeRule::Higher => policy_value > argument_value,
+            MergeRule::PolicyIfQuorum => self.quorum,
+            MergeRule::Argument | MergeRule::ArgumentOnly => false,
         };
         if policy_wins {
             policy.or(argument)
@@ -246,7 +253,7 @@ impl<'a> Given<'a> {
     }
 }
 
-fn natural(value: &Value<'_>) -> Option<u64> {
+fn as_u64(value: &Value<'_>) -> Option<u64> {
     u64::try_from(value.as_integer()?).ok()
 }
 

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn freed_numbers_are_used_again_and_others_stay() {
+    fn freed_slots_are_reused_and_others_keep_their_number() {
         let mut slab = Slab::default();
         let (a, b, c) = (slab.insert("a"), slab.insert("b"), slab.insert("c"));
         assert_eq!(slab.remove(b), "b");

@@ -1,25 +1,25 @@
 //! The table itself: definitions, indexes, and the few look-ups that everything else is made of.
 
-use crate::apply::{Applied, Change};
+use crate::apply::{ApplyOutput, RecordChange};
 use crate::bindings::{Bindings, End};
 use crate::digest::Digest;
 use crate::exchange::Exchange;
 use crate::hash;
 use crate::limits::Limits;
-use crate::members::{NodeRecord, Placed};
-use crate::names::Names;
+use crate::members::{NodeRecord, PlacementRecord};
+use crate::names::Interner;
 use crate::policy::Policies;
 use crate::queue::Queue;
 use crate::slab::Slab;
 use crate::text;
-use crate::topic_permissions::ByExchange;
+use crate::topic_permissions::UserTopicPermissions;
 use hashbrown::HashTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_model::command::{
-    ParameterKey, Permission, Place, User, UserLimit, VhostDetails, VhostLimit,
+    ParameterKey, Permission, QueueLocation, User, UserLimit, VhostDetails, VhostLimit,
 };
-use warren_model::{Incarnation, Level, NodeId, QueueId, Refusal, SessionId, ShardId};
+use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionId, ShardId};
 
 /// The replicated routing table of one node.
 ///
@@ -29,7 +29,7 @@ pub struct Table {
     pub(crate) index: u64,
     pub(crate) epoch: u64,
     /// None before it was raised for the first time.
-    pub(crate) level: Option<Level>,
+    pub(crate) level: Option<FeatureLevel>,
     pub(crate) digest: Digest,
     /// Identity and number of shards.
     pub(crate) cluster: Option<(u128, u16)>,
@@ -37,13 +37,13 @@ pub struct Table {
     /// Nodes that are to be emptied.
     pub(crate) draining: BTreeSet<NodeId>,
     /// Shards that were given to a node other than by the ring.
-    pub(crate) shards: BTreeMap<ShardId, NodeId>,
-    pub(crate) placements: BTreeMap<ShardId, Placed>,
+    pub(crate) shard_overrides: BTreeMap<ShardId, NodeId>,
+    pub(crate) placements: BTreeMap<ShardId, PlacementRecord>,
     pub(crate) users: BTreeMap<String, User>,
     /// By user, then virtual host.
     pub(crate) permissions: BTreeMap<String, BTreeMap<String, Permission>>,
     /// By user, then virtual host and exchange.
-    pub(crate) topic_permissions: BTreeMap<String, ByExchange>,
+    pub(crate) topic_permissions: BTreeMap<String, UserTopicPermissions>,
     /// JSON of the virtual hosts' parameters.
     pub(crate) parameters: BTreeMap<ParameterKey, String>,
     pub(crate) user_limits: BTreeMap<String, Limits<UserLimit>>,
@@ -61,7 +61,7 @@ pub struct Table {
     pub(crate) memory_queues: BTreeMap<(NodeId, Incarnation), BTreeSet<QueueId>>,
     /// How many queues of a shard ask for so many replicas.
     pub(crate) group_sizes: BTreeMap<(ShardId, u32), u32>,
-    pub(crate) names: Names,
+    pub(crate) names: Interner,
     pub(crate) bindings: Bindings,
 }
 
@@ -81,12 +81,12 @@ fn name_hash(vhost: u32, name: &[u8]) -> u64 {
 }
 
 /// Counts queues by how many replicas they ask for: `queue` asks for so many from now on, and not for what it did before.
-pub(crate) fn ask_for(
+pub(crate) fn set_group_size(
     sizes: &mut BTreeMap<(ShardId, u32), u32>,
     queue: &mut Queue,
     group_size: u32,
 ) {
-    let Place::Shard(shard) = queue.place else {
+    let QueueLocation::Shard(shard) = queue.place else {
         return;
     };
     let before = std::mem::replace(&mut queue.group_size, group_size);
@@ -140,8 +140,8 @@ impl Table {
     }
 
     /// The cluster's level, which all its nodes know. It never falls.
-    pub fn level(&self) -> Level {
-        self.level.unwrap_or(Level::FIRST)
+    pub fn level(&self) -> FeatureLevel {
+        self.level.unwrap_or(FeatureLevel::FIRST)
     }
 
     /// The most replicas that a queue of a shard asks for, by its argument `x-quorum-initial-group-size` or by policy (`target-group-size`); 0 if none does.
@@ -171,23 +171,23 @@ impl Table {
 
     #[inline]
     pub(crate) fn find_exchange(&self, vhost: u32, name: &[u8]) -> Option<u32> {
-        let is_it = |slot: &u32| {
+        let is_match = |slot: &u32| {
             let exchange = &self.exchanges[*slot];
             exchange.vhost == vhost && exchange.name.as_bytes() == name
         };
         self.exchange_index
-            .find(name_hash(vhost, name), is_it)
+            .find(name_hash(vhost, name), is_match)
             .copied()
     }
 
     #[inline]
     pub(crate) fn find_queue(&self, vhost: u32, name: &[u8]) -> Option<u32> {
-        let is_it = |slot: &u32| {
+        let is_match = |slot: &u32| {
             let queue = &self.queues[*slot];
             queue.vhost == vhost && queue.name.as_bytes() == name
         };
         self.queue_index
-            .find(name_hash(vhost, name), is_it)
+            .find(name_hash(vhost, name), is_match)
             .copied()
     }
 
@@ -202,7 +202,7 @@ impl Table {
         &self.vhosts[vhost].name
     }
 
-    pub(crate) fn end_name(&self, end: End) -> &Arc<str> {
+    pub(crate) fn destination_name(&self, end: End) -> &Arc<str> {
         match (end.as_queue(), end.as_exchange()) {
             (Some(queue), _) => &self.queues[queue].name,
             (None, Some(exchange)) => &self.exchanges[exchange].name,
@@ -213,7 +213,7 @@ impl Table {
     pub(crate) fn is_up(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.nodes
             .get(&node)
-            .is_some_and(|known| known.up && known.incarnation == incarnation)
+            .is_some_and(|member| member.up && member.incarnation == incarnation)
     }
 
     /// Takes an exchange into the indexes; it has no bindings yet.
@@ -236,7 +236,7 @@ impl Table {
     /// Takes an exchange without bindings out of the indexes.
     pub(crate) fn unindex_exchange(&mut self, slot: u32) -> Exchange {
         let exchange = self.exchanges.remove(slot);
-        debug_assert!(exchange.sources.len == 0 && exchange.bound.len == 0);
+        debug_assert!(exchange.outgoing.len == 0 && exchange.incoming.len == 0);
         remove_number(
             &mut self.exchange_index,
             name_hash(exchange.vhost, exchange.name.as_bytes()),
@@ -252,14 +252,14 @@ impl Table {
         if let Some(session) = queue.exclusive {
             self.session_queues.entry(session).or_default().insert(id);
         }
-        if let Place::Node(node, incarnation) = queue.place {
+        if let QueueLocation::Node(node, incarnation) = queue.place {
             self.memory_queues
                 .entry((node, incarnation))
                 .or_default()
                 .insert(id);
         }
         let group_size = self.vhosts[vhost].policies.group_size(&queue, self.level());
-        ask_for(&mut self.group_sizes, &mut queue, group_size);
+        set_group_size(&mut self.group_sizes, &mut queue, group_size);
         let slot = self.queues.insert(queue);
         let queues = &self.queues;
         self.queue_index
@@ -276,7 +276,7 @@ impl Table {
     /// Takes a queue without bindings out of the indexes.
     pub(crate) fn unindex_queue(&mut self, slot: u32) -> Queue {
         let mut queue = self.queues.remove(slot);
-        debug_assert!(queue.bound.len == 0);
+        debug_assert!(queue.incoming.len == 0);
         remove_number(
             &mut self.queue_index,
             name_hash(queue.vhost, queue.name.as_bytes()),
@@ -287,17 +287,17 @@ impl Table {
         if let Some(session) = queue.exclusive {
             remove_id(&mut self.session_queues, &session, queue.id);
         }
-        if let Place::Node(node, incarnation) = queue.place {
+        if let QueueLocation::Node(node, incarnation) = queue.place {
             remove_id(&mut self.memory_queues, &(node, incarnation), queue.id);
         }
-        ask_for(&mut self.group_sizes, &mut queue, 0);
+        set_group_size(&mut self.group_sizes, &mut queue, 0);
         queue
     }
 
     /// Records a definition that was not there.
-    pub(crate) fn put(&mut self, applied: &mut Applied, key: Vec<u8>, value: Vec<u8>) {
+    pub(crate) fn put(&mut self, applied: &mut ApplyOutput, key: Vec<u8>, value: Vec<u8>) {
         self.digest.add(&key, &value);
-        applied.changes.push(Change {
+        applied.changes.push(RecordChange {
             key,
             value: Some(value),
         });
@@ -306,7 +306,7 @@ impl Table {
     /// Records that a definition is other than it was.
     pub(crate) fn replace(
         &mut self,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
         key: Vec<u8>,
         old: &[u8],
         value: Vec<u8>,
@@ -316,14 +316,14 @@ impl Table {
     }
 
     /// Records that a definition is gone.
-    pub(crate) fn erase(&mut self, applied: &mut Applied, key: Vec<u8>, old: &[u8]) {
+    pub(crate) fn erase(&mut self, applied: &mut ApplyOutput, key: Vec<u8>, old: &[u8]) {
         self.digest.remove(&key, old);
-        applied.changes.push(Change { key, value: None });
+        applied.changes.push(RecordChange { key, value: None });
     }
 }
 
 fn remove_number(index: &mut HashTable<u32>, hash: u64, number: u32) {
-    match index.find_entry(hash, |known| *known == number) {
+    match index.find_entry(hash, |candidate| *candidate == number) {
         Ok(found) => {
             found.remove();
         }
@@ -344,7 +344,7 @@ fn remove_id<K: Ord>(lists: &mut BTreeMap<K, BTreeSet<QueueId>>, key: &K, id: Qu
 mod tests {
     use super::*;
     use warren_model::Command;
-    use warren_model::command::{Binding, DeclareQueue, Destination, Place};
+    use warren_model::command::{Binding, DeclareQueue, Destination, QueueLocation};
 
     fn queue(name: &str) -> Command {
         Command::DeclareQueue(DeclareQueue {
@@ -356,7 +356,7 @@ mod tests {
             server_named: false,
             arguments: Vec::new(),
             session: SessionId::default(),
-            place: Place::Shard(ShardId(0)),
+            location: QueueLocation::Shard(ShardId(0)),
         })
     }
 
@@ -373,14 +373,14 @@ mod tests {
 
     /// Objects that come and go leave nothing in memory.
     #[test]
-    fn unbinding_and_deleting_leave_nothing_behind() {
+    fn unbind_and_delete_release_all_entries() {
         let mut table = Table::new();
-        let mut applied = Applied::default();
-        let found = Command::FoundCluster {
+        let mut applied = ApplyOutput::default();
+        let bootstrap = Command::BootstrapCluster {
             cluster: 1,
             shards: 1,
         };
-        table.apply(1, &[found], &mut applied);
+        table.apply(1, &[bootstrap], &mut applied);
         let digest = table.digest();
         let keys = ["", "a", "a.b.c", "a.#.b", "*.a", "#", "a.b"];
         let bindings = || {

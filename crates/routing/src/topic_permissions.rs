@@ -2,7 +2,7 @@
 //!
 //! They go with their user and with their virtual host; an exchange that is deleted and declared again finds them as they were, as in RabbitMQ.
 
-use crate::apply::{Applied, Event};
+use crate::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
 use std::collections::BTreeMap;
@@ -10,13 +10,13 @@ use warren_model::Refusal;
 use warren_model::command::TopicPermission;
 
 /// A user's topic permissions by virtual host and exchange.
-pub(crate) type ByExchange = BTreeMap<(String, String), TopicPermission>;
+pub(crate) type UserTopicPermissions = BTreeMap<(String, String), TopicPermission>;
 
 impl Table {
     pub(crate) fn set_topic_permission(
         &mut self,
         permission: &TopicPermission,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let TopicPermission {
             user,
@@ -30,9 +30,9 @@ impl Table {
         }
         let key = record::topic_permission_key(user, vhost, exchange);
         let value = record::topic_permission_value(permission);
-        let of_user = self.topic_permissions.entry(user.clone()).or_default();
+        let user_permissions = self.topic_permissions.entry(user.clone()).or_default();
         let name = (vhost.clone(), exchange.clone());
-        match of_user.insert(name, permission.clone()) {
+        match user_permissions.insert(name, permission.clone()) {
             Some(before) if before == *permission => return Ok(()),
             Some(before) => {
                 self.replace(
@@ -46,7 +46,7 @@ impl Table {
         }
         applied
             .events
-            .push(Event::UserChanged { name: user.clone() });
+            .push(TableEvent::UserChanged { name: user.clone() });
         Ok(())
     }
 
@@ -55,16 +55,16 @@ impl Table {
         user: &str,
         vhost: &str,
         exchange: Option<&str>,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        let goes = |permission: &TopicPermission| {
+        let should_remove = |permission: &TopicPermission| {
             permission.user == user
                 && permission.vhost == vhost
                 && exchange.is_none_or(|exchange| permission.exchange == exchange)
         };
-        if self.take_topic_permissions(goes, applied) {
+        if self.remove_topic_permissions(should_remove, applied) {
             let name = user.to_owned();
-            applied.events.push(Event::UserChanged { name });
+            applied.events.push(TableEvent::UserChanged { name });
         }
         Ok(())
     }
@@ -74,47 +74,50 @@ impl Table {
         &mut self,
         user: Option<&str>,
         vhost: Option<&str>,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) {
-        let goes = |permission: &TopicPermission| {
+        let should_remove = |permission: &TopicPermission| {
             user.is_none_or(|user| permission.user == user)
                 && vhost.is_none_or(|vhost| permission.vhost == vhost)
         };
-        self.take_topic_permissions(goes, applied);
+        self.remove_topic_permissions(should_remove, applied);
     }
 
     /// Says whether there were any.
-    fn take_topic_permissions(
+    fn remove_topic_permissions(
         &mut self,
-        goes: impl Fn(&TopicPermission) -> bool,
-        applied: &mut Applied,
+        should_remove: impl Fn(&TopicPermission) -> bool,
+        applied: &mut ApplyOutput,
     ) -> bool {
         let all = self.topic_permissions.values().flat_map(BTreeMap::values);
-        let going: Vec<TopicPermission> = all.filter(|p| goes(p)).cloned().collect();
-        for permission in &going {
+        let removed: Vec<TopicPermission> = all.filter(|p| should_remove(p)).cloned().collect();
+        for permission in &removed {
             let TopicPermission {
                 user,
                 vhost,
                 exchange,
                 ..
             } = permission;
-            if let Some(of_user) = self.topic_permissions.get_mut(user) {
-                of_user.remove(&(vhost.clone(), exchange.clone()));
-                if of_user.is_empty() {
+            if let Some(user_permissions) = self.topic_permissions.get_mut(user) {
+                user_permissions.remove(&(vhost.clone(), exchange.clone()));
+                if user_permissions.is_empty() {
                     self.topic_permissions.remove(user);
                 }
             }
             let key = record::topic_permission_key(user, vhost, exchange);
             self.erase(applied, key, &record::topic_permission_value(permission));
         }
-        !going.is_empty()
+        !removed.is_empty()
     }
 
     /// Says whether it was there already.
     pub(crate) fn load_topic_permission(&mut self, permission: TopicPermission) -> bool {
         let name = (permission.vhost.clone(), permission.exchange.clone());
-        let of_user = self.topic_permissions.entry(permission.user.clone());
-        of_user.or_default().insert(name, permission).is_some()
+        let user_permissions = self.topic_permissions.entry(permission.user.clone());
+        user_permissions
+            .or_default()
+            .insert(name, permission)
+            .is_some()
     }
 
     pub(crate) fn topic_permission_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
@@ -143,8 +146,8 @@ impl Table {
         exchange: &str,
     ) -> Option<&TopicPermission> {
         // Few users have any, and those few; asked once a remembered route.
-        let of_user = self.topic_permissions.get(user)?.values();
-        of_user
+        let user_permissions = self.topic_permissions.get(user)?.values();
+        user_permissions
             .into_iter()
             .find(|permission| permission.vhost == vhost && permission.exchange == exchange)
     }

@@ -3,7 +3,7 @@
 //! As in RabbitMQ, the default type becomes an argument of a queue whose declaration names no type, if such a queue can be of that type. So a queue keeps
 //! its type when the default changes, and a declaration that names none is compared as if it named the present default.
 
-use crate::apply::Applied;
+use crate::apply::ApplyOutput;
 use crate::arguments;
 use crate::queue_arguments::{self, DEFAULT_TYPE, TYPE};
 use crate::record;
@@ -14,7 +14,7 @@ use warren_model::Refusal;
 use warren_model::command::{DeclareQueue, VhostDetails};
 use warren_protocol::{Table as FieldTable, TableBuilder, Value};
 
-fn record_of(details: &VhostDetails) -> Option<Vec<u8>> {
+fn details_record(details: &VhostDetails) -> Option<Vec<u8>> {
     (*details != VhostDetails::default()).then(|| record::vhost_details_value(details))
 }
 
@@ -23,11 +23,11 @@ impl Table {
         &mut self,
         vhost: &str,
         details: &VhostDetails,
-        applied: &mut Applied,
+        applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let number = self.vhost(vhost)?;
         if let Some(kind) = &details.default_queue_type
-            && !queue_arguments::queue_types().any(|known| known == kind)
+            && !queue_arguments::queue_types().any(|supported| supported == kind)
         {
             return Err(Refusal::precondition_failed(format!(
                 "unsupported default queue type '{kind}' of vhost '{vhost}'"
@@ -36,16 +36,21 @@ impl Table {
         let before = std::mem::replace(&mut self.vhosts[number].details, details.clone());
         if before != *details {
             let key = record::vhost_details_key(vhost);
-            self.exchange_record(applied, key, record_of(&before), record_of(details));
+            self.update_record(
+                applied,
+                key,
+                details_record(&before),
+                details_record(details),
+            );
         }
         Ok(())
     }
 
     /// The virtual host is about to go.
-    pub(crate) fn erase_vhost_details(&mut self, number: u32, applied: &mut Applied) {
+    pub(crate) fn erase_vhost_details(&mut self, number: u32, applied: &mut ApplyOutput) {
         let details = std::mem::take(&mut self.vhosts[number].details);
         let key = record::vhost_details_key(self.vhost_name(number));
-        self.exchange_record(applied, key, record_of(&details), None);
+        self.update_record(applied, key, details_record(&details), None);
     }
 
     pub(crate) fn load_vhost_details(
@@ -69,7 +74,7 @@ impl Table {
 
     pub(crate) fn vhost_details_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         self.vhost_numbers.iter().filter_map(|(name, number)| {
-            let value = record_of(&self.vhosts[*number].details)?;
+            let value = details_record(&self.vhosts[*number].details)?;
             Some((record::vhost_details_key(name), value))
         })
     }
@@ -101,10 +106,10 @@ impl Table {
         let details = self.vhost_details(vhost)?;
         let kind = details.default_queue_type.as_deref()?;
         let [durable, exclusive, auto_delete] = flags;
-        let suits = queue_arguments::suits(kind, durable, exclusive, auto_delete);
+        let allowed = queue_arguments::type_allows_flags(kind, durable, exclusive, auto_delete);
         // Malformed arguments are refused elsewhere.
-        let names_none = arguments::parse(arguments).is_ok_and(|table| table.get(TYPE).is_none());
-        (suits && names_none).then_some(kind)
+        let is_untyped = arguments::parse(arguments).is_ok_and(|table| table.get(TYPE).is_none());
+        (allowed && is_untyped).then_some(kind)
     }
 
     /// A queue's arguments, with its type where a declaration of the like would get another type by default.

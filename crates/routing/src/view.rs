@@ -2,13 +2,13 @@
 //!
 //! Cost: queues and exchanges are kept in order, so a page of a listing costs what it shows. Bindings are sorted one source exchange at a time.
 
-use crate::bindings::{End, List};
-use crate::members::{NodeRecord, Placed};
+use crate::bindings::{BindingList, End};
+use crate::members::{NodeRecord, PlacementRecord};
 use crate::queue_arguments;
 use crate::table::Table;
 use std::cmp::Ordering;
 use std::ops::Bound;
-use warren_model::command::{Destination, Permission, Place, User};
+use warren_model::command::{Destination, Permission, QueueLocation, User};
 use warren_model::{NodeId, QueueId, SessionId, ShardId};
 
 /// An exchange.
@@ -48,7 +48,7 @@ pub struct QueueView<'a> {
     /// Raw field table entries, as declared.
     pub arguments: &'a [u8],
     /// Where its contents live.
-    pub place: Place,
+    pub place: QueueLocation,
     /// Name of its type (`classic`, `quorum`).
     pub kind: &'static str,
 }
@@ -92,7 +92,8 @@ impl Table {
             let mut exchanges = vhost.exchanges.values().map(|slot| &self.exchanges[*slot]);
             let mut queues = vhost.queues.values().map(|slot| &self.queues[*slot]);
             exchanges.any(|exchange| !exchange.durable)
-                || queues.any(|queue| !queue.durable && matches!(queue.place, Place::Shard(_)))
+                || queues
+                    .any(|queue| !queue.durable && matches!(queue.place, QueueLocation::Shard(_)))
         })
     }
 
@@ -103,22 +104,22 @@ impl Table {
 
     /// How many queues go when a node's process ends: its sessions' exclusive ones, and the others
     /// in its memory.
-    pub fn queues_ending_with(&self, id: NodeId) -> (usize, usize) {
-        let Some(known) = self.nodes.get(&id) else {
+    pub fn count_node_local_queues(&self, id: NodeId) -> (usize, usize) {
+        let Some(member) = self.nodes.get(&id) else {
             return (0, 0);
         };
-        let all = self.memory_queues.get(&(id, known.incarnation));
+        let all = self.memory_queues.get(&(id, member.incarnation));
         let is_exclusive = |queue: &&QueueId| {
             let slot = self.find_queue_id(**queue);
             slot.is_some_and(|slot| self.queues[slot].exclusive.is_some())
         };
         let others = all.into_iter().flatten().filter(|id| !is_exclusive(id));
-        let exclusive = self.exclusive_queues_of(id, known.incarnation);
+        let exclusive = self.exclusive_queues_of(id, member.incarnation);
         (exclusive.count(), others.count())
     }
 
     /// Shards that are to have a replica on a node.
-    pub fn placed_on(&self, id: NodeId) -> impl Iterator<Item = (ShardId, &Placed)> + '_ {
+    pub fn placed_on(&self, id: NodeId) -> impl Iterator<Item = (ShardId, &PlacementRecord)> + '_ {
         let all = self.placements.iter();
         all.filter(move |(_, placed)| placed.replicas.contains(&id))
             .map(|(shard, placed)| (*shard, placed))
@@ -126,16 +127,18 @@ impl Table {
 
     /// Shards that were given to a node other than by the ring, by number.
     pub fn shard_overrides(&self) -> impl Iterator<Item = (ShardId, NodeId)> + '_ {
-        self.shards.iter().map(|(shard, node)| (*shard, *node))
+        self.shard_overrides
+            .iter()
+            .map(|(shard, node)| (*shard, *node))
     }
 
     /// The node that a shard was given to, if it was.
     pub fn shard_override(&self, shard: ShardId) -> Option<NodeId> {
-        self.shards.get(&shard).copied()
+        self.shard_overrides.get(&shard).copied()
     }
 
     /// Where a shard's replicas are to be, once it was placed.
-    pub fn placement(&self, shard: ShardId) -> Option<&Placed> {
+    pub fn placement(&self, shard: ShardId) -> Option<&PlacementRecord> {
         self.placements.get(&shard)
     }
 
@@ -246,7 +249,7 @@ impl Table {
     }
 
     /// The queues whose contents live in a place. Looks at every queue.
-    pub fn queues_at(&self, place: Place) -> impl Iterator<Item = QueueId> {
+    pub fn queues_at(&self, place: QueueLocation) -> impl Iterator<Item = QueueId> {
         let vhosts = self.vhost_numbers.values();
         let slots = vhosts.flat_map(|vhost| self.vhosts[*vhost].queues.values());
         let queues = slots.map(|slot| &self.queues[*slot]);
@@ -280,7 +283,7 @@ impl Table {
             .find_vhost(vhost)
             .and_then(|number| self.find_exchange(number, exchange.as_bytes()));
         let numbers = slot.map_or_else(Vec::new, |slot| {
-            self.sorted(List::Source, self.exchanges[slot].sources.head)
+            self.sorted_bindings(BindingList::Source, self.exchanges[slot].outgoing.head)
         });
         numbers.into_iter().map(|number| self.binding_view(number))
     }
@@ -294,25 +297,26 @@ impl Table {
         let head = self.find_vhost(vhost).and_then(|number| match destination {
             Destination::Queue(name) => self
                 .find_queue(number, name.as_bytes())
-                .map(|slot| self.queues[slot].bound.head),
+                .map(|slot| self.queues[slot].incoming.head),
             Destination::Exchange(name) => self
                 .find_exchange(number, name.as_bytes())
-                .map(|slot| self.exchanges[slot].bound.head),
+                .map(|slot| self.exchanges[slot].incoming.head),
         });
-        let numbers = head.map_or_else(Vec::new, |head| self.sorted(List::Destination, head));
+        let numbers = head.map_or_else(Vec::new, |head| {
+            self.sorted_bindings(BindingList::Destination, head)
+        });
         numbers.into_iter().map(|number| self.binding_view(number))
     }
 
     /// A virtual host's bindings in canonical order, sorted one exchange at a time.
     pub(crate) fn binding_numbers(&self, vhost: Option<u32>) -> impl Iterator<Item = u32> + '_ {
         let slots = vhost.map(|number| self.vhosts[number].exchanges.values());
-        slots
-            .into_iter()
-            .flatten()
-            .flat_map(|slot| self.sorted(List::Source, self.exchanges[*slot].sources.head))
+        slots.into_iter().flatten().flat_map(|slot| {
+            self.sorted_bindings(BindingList::Source, self.exchanges[*slot].outgoing.head)
+        })
     }
 
-    pub(crate) fn sorted(&self, list: List, head: u32) -> Vec<u32> {
+    pub(crate) fn sorted_bindings(&self, list: BindingList, head: u32) -> Vec<u32> {
         let mut numbers: Vec<u32> = self.bindings.iter(list, head).collect();
         numbers.sort_unstable_by(|a, b| self.compare_bindings(*a, *b));
         numbers
@@ -321,7 +325,7 @@ impl Table {
     fn compare_bindings(&self, a: u32, b: u32) -> Ordering {
         let (a, b) = (self.bindings.get(a), self.bindings.get(b));
         let source = |slot: u32| &self.exchanges[slot].name;
-        let end = |end: End| (end.as_exchange().is_some(), self.end_name(end));
+        let end = |end: End| (end.as_exchange().is_some(), self.destination_name(end));
         let by_source = if a.source == b.source {
             Ordering::Equal
         } else {
@@ -386,7 +390,7 @@ impl Table {
     }
 
     pub(crate) fn destination(&self, end: End) -> Destination {
-        let name = self.end_name(end).to_string();
+        let name = self.destination_name(end).to_string();
         if end.as_queue().is_some() {
             Destination::Queue(name)
         } else {
@@ -425,7 +429,7 @@ mod tests {
     use super::properties_key;
 
     #[test]
-    fn property_keys_are_rabbitmqs() {
+    fn properties_key_follows_rabbitmq_format() {
         assert_eq!(properties_key(b"", b""), "~");
         assert_eq!(properties_key(b"a.b #~", b""), "a.b+%23%7E");
         let with = properties_key(b"", b"x");

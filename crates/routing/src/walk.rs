@@ -1,12 +1,12 @@
 //! Copying bindings some at a time, so that whoever lists a million of them holds the table's lock for short moments only.
 //!
-//! Flow: [`Walk::new`], then [`Table::copy_bindings`] as long as there are more; between two calls the table may change. Then [`Walk::copies`].
+//! Flow: [`BindingScan::new`], then [`Table::copy_bindings`] as long as there are more; between two calls the table may change. Then [`BindingScan::copies`].
 //! Invariant: a binding that is there from the first call to the last is copied exactly once, whatever comes and goes meanwhile, since bindings keep their
 //! numbers. One that comes or goes meanwhile may be copied, one that goes and comes back even twice. A table that is replaced by another one has other numbers:
 //! the walk begins again by itself.
 //! Cost: a call looks at as many numbers as it is told, be the bindings wanted or not; a list that is no longer is copied by one call. Names are shared, not copied.
 
-use crate::bindings::{Chain, End, List};
+use crate::bindings::{BindingList, End, ListHead};
 use crate::table::Table;
 use std::sync::Arc;
 use warren_model::command::{Binding, Destination};
@@ -30,7 +30,7 @@ pub struct BindingCopy {
 
 /// Which bindings of a virtual host are copied.
 #[derive(Clone, Copy, Debug)]
-pub enum Wanted<'a> {
+pub enum BindingFilter<'a> {
     /// All.
     All,
     /// The bindings from an exchange.
@@ -41,122 +41,128 @@ pub enum Wanted<'a> {
 
 /// How far the copying has come.
 #[derive(Debug)]
-pub struct Walk<'a> {
+pub struct BindingScan<'a> {
     vhost: &'a str,
-    wanted: Wanted<'a>,
+    filter: BindingFilter<'a>,
     /// The numbers that it goes by; none before it has begun.
-    numbering: Option<Arc<()>>,
+    slab_token: Option<Arc<()>>,
     next: u32,
     copies: Vec<BindingCopy>,
 }
 
 /// The wanted virtual host, source or destination, by its slot.
 #[derive(Clone, Copy)]
-enum Slot {
+enum ResolvedFilter {
     Vhost(u32),
     Source(u32),
     Destination(End),
 }
 
-impl<'a> Walk<'a> {
+impl<'a> BindingScan<'a> {
     /// A walk that has not begun.
-    pub fn new(vhost: &'a str, wanted: Wanted<'a>) -> Self {
+    pub fn new(vhost: &'a str, filter: BindingFilter<'a>) -> Self {
         Self {
             vhost,
-            wanted,
-            numbering: None,
+            filter,
+            slab_token: None,
             next: 0,
             copies: Vec::new(),
         }
     }
 
     /// The copied bindings, in no order. Once sorted, equal ones are one.
-    pub fn copies(self) -> Vec<BindingCopy> {
+    pub fn into_bindings(self) -> Vec<BindingCopy> {
         self.copies
     }
 }
 
 impl Table {
     /// Looks at the next `most` bindings and copies those that are wanted. Says whether there are more to look at.
-    pub fn copy_bindings(&self, walk: &mut Walk<'_>, most: usize) -> bool {
-        let most = u32::try_from(most).unwrap_or(u32::MAX);
-        let numbering = self.bindings.numbering();
-        let goes_on = walk.numbering.as_ref();
-        if !goes_on.is_some_and(|known| Arc::ptr_eq(known, numbering)) {
-            walk.numbering = Some(Arc::clone(numbering));
-            walk.next = 0;
-            walk.copies.clear();
+    pub fn copy_bindings(&self, scan: &mut BindingScan<'_>, batch_size: usize) -> bool {
+        let batch_size = u32::try_from(batch_size).unwrap_or(u32::MAX);
+        let slab_token = self.bindings.slab_token();
+        let previous_token = scan.slab_token.as_ref();
+        if !previous_token.is_some_and(|previous| Arc::ptr_eq(previous, slab_token)) {
+            scan.slab_token = Some(Arc::clone(slab_token));
+            scan.next = 0;
+            scan.copies.clear();
         }
         // An object that went away meanwhile has no bindings any more.
-        let Some(slot) = self.slot_of(walk.vhost, walk.wanted) else {
+        let Some(slot) = self.resolve_filter(scan.vhost, scan.filter) else {
             return false;
         };
-        let short = self.chain_of(slot).filter(|(_, chain)| chain.len <= most);
-        if let Some((list, chain)) = short.filter(|_| walk.next == 0) {
+        let short = self
+            .list_for_filter(slot)
+            .filter(|(_, chain)| chain.len <= batch_size);
+        if let Some((list, chain)) = short.filter(|_| scan.next == 0) {
             let numbers = self.bindings.iter(list, chain.head);
-            walk.copies.extend(numbers.map(|number| self.copy(number)));
+            scan.copies
+                .extend(numbers.map(|number| self.copy_binding(number)));
             return false;
         }
-        let end = self.bindings.numbers();
-        let until = end.min(walk.next.saturating_add(most));
-        let numbers = (walk.next..until).filter(|number| self.is_of(*number, slot));
-        walk.copies.extend(numbers.map(|number| self.copy(number)));
-        walk.next = until;
+        let end = self.bindings.slot_bound();
+        let until = end.min(scan.next.saturating_add(batch_size));
+        let numbers = (scan.next..until).filter(|number| self.matches_filter(*number, slot));
+        scan.copies
+            .extend(numbers.map(|number| self.copy_binding(number)));
+        scan.next = until;
         until < end
     }
 
     /// A binding as the table has it, if it is there.
-    pub fn binding(&self, wanted: &Binding) -> Option<BindingCopy> {
-        let number = self.find_binding(wanted).ok().flatten()?;
-        Some(self.copy(number))
+    pub fn binding(&self, binding: &Binding) -> Option<BindingCopy> {
+        let number = self.find_binding(binding).ok().flatten()?;
+        Some(self.copy_binding(number))
     }
 
-    fn slot_of(&self, vhost: &str, wanted: Wanted<'_>) -> Option<Slot> {
+    fn resolve_filter(&self, vhost: &str, filter: BindingFilter<'_>) -> Option<ResolvedFilter> {
         let vhost = self.find_vhost(vhost)?;
         let exchange = |name: &str| self.find_exchange(vhost, name.as_bytes());
-        Some(match wanted {
-            Wanted::All => Slot::Vhost(vhost),
-            Wanted::From(source) => Slot::Source(exchange(source)?),
-            Wanted::To(Destination::Exchange(name)) => {
-                Slot::Destination(End::exchange(exchange(name)?))
+        Some(match filter {
+            BindingFilter::All => ResolvedFilter::Vhost(vhost),
+            BindingFilter::From(source) => ResolvedFilter::Source(exchange(source)?),
+            BindingFilter::To(Destination::Exchange(name)) => {
+                ResolvedFilter::Destination(End::exchange(exchange(name)?))
             }
-            Wanted::To(Destination::Queue(name)) => {
-                Slot::Destination(End::queue(self.find_queue(vhost, name.as_bytes())?))
+            BindingFilter::To(Destination::Queue(name)) => {
+                ResolvedFilter::Destination(End::queue(self.find_queue(vhost, name.as_bytes())?))
             }
         })
     }
 
     /// The list that has just what is wanted, if there is one.
-    fn chain_of(&self, slot: Slot) -> Option<(List, Chain)> {
+    fn list_for_filter(&self, slot: ResolvedFilter) -> Option<(BindingList, ListHead)> {
         match slot {
-            Slot::Vhost(_) => None,
-            Slot::Source(source) => Some((List::Source, self.exchanges[source].sources)),
-            Slot::Destination(end) => {
-                let queue = end.as_queue().map(|slot| self.queues[slot].bound);
-                let exchange = || Some(self.exchanges[end.as_exchange()?].bound);
-                Some((List::Destination, queue.or_else(exchange)?))
+            ResolvedFilter::Vhost(_) => None,
+            ResolvedFilter::Source(source) => {
+                Some((BindingList::Source, self.exchanges[source].outgoing))
+            }
+            ResolvedFilter::Destination(end) => {
+                let queue = end.as_queue().map(|slot| self.queues[slot].incoming);
+                let exchange = || Some(self.exchanges[end.as_exchange()?].incoming);
+                Some((BindingList::Destination, queue.or_else(exchange)?))
             }
         }
     }
 
     /// Whether there is a binding of that number and it is wanted.
-    fn is_of(&self, number: u32, slot: Slot) -> bool {
-        let binding = self.bindings.find_number(number);
+    fn matches_filter(&self, number: u32, slot: ResolvedFilter) -> bool {
+        let binding = self.bindings.try_get(number);
         binding.is_some_and(|binding| match slot {
-            Slot::Vhost(vhost) => self.exchanges[binding.source].vhost == vhost,
-            Slot::Source(source) => binding.source == source,
-            Slot::Destination(end) => binding.destination == end,
+            ResolvedFilter::Vhost(vhost) => self.exchanges[binding.source].vhost == vhost,
+            ResolvedFilter::Source(source) => binding.source == source,
+            ResolvedFilter::Destination(end) => binding.destination == end,
         })
     }
 
-    fn copy(&self, number: u32) -> BindingCopy {
+    fn copy_binding(&self, number: u32) -> BindingCopy {
         let binding = self.bindings.get(number);
         let source = &self.exchanges[binding.source];
         BindingCopy {
             vhost: Arc::clone(self.vhost_name(source.vhost)),
             source: Arc::clone(&source.name),
             to_exchange: binding.destination.as_exchange().is_some(),
-            destination: Arc::clone(self.end_name(binding.destination)),
+            destination: Arc::clone(self.destination_name(binding.destination)),
             key: self.names.get(binding.key).into(),
             arguments: self.names.get(binding.arguments).into(),
         }

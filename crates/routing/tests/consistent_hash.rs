@@ -9,12 +9,12 @@ use warren_model::Command;
 use warren_model::command::{Binding, DeclareExchange};
 use warren_protocol::{OwnedValue, Properties, ShortStr};
 use warren_routing::{Publish, Route, Table};
-use world::{World, args, binding, delete_queue, exchange, headers, text};
+use world::{TableFixture, args, binding, delete_queue, exchange, headers, text};
 
 const KEYS: usize = 10_000;
 
-fn world(queues: &[(&str, &str)]) -> World {
-    let mut world = World::new();
+fn world(queues: &[(&str, &str)]) -> TableFixture {
+    let mut world = TableFixture::new();
     world.exchange("x", "x-consistent-hash");
     for (queue, weight) in queues {
         world.queue(queue).bind("x", weight, queue);
@@ -58,7 +58,7 @@ fn shares(assignment: &[String]) -> BTreeMap<&str, f64> {
 }
 
 #[test]
-fn shares_follow_the_weights() {
+fn key_shares_follow_weights() {
     for (weights, tolerance) in [
         (vec![1, 1], 0.02),
         (vec![1, 3], 0.02),
@@ -78,41 +78,47 @@ fn shares_follow_the_weights() {
         let assignment = assignment(&world(&queues).table);
         let shares = shares(&assignment);
         for (i, weight) in weights.iter().enumerate() {
-            let (is, wanted) = (
+            let (actual, expected) = (
                 shares.get(format!("q{i}").as_str()).copied().unwrap_or(0.0),
                 f64::from(*weight) / f64::from(total),
             );
             assert!(
-                (is - wanted).abs() < tolerance,
-                "{weights:?}: q{i} has {is}, wanted {wanted}"
+                (actual - expected).abs() < tolerance,
+                "{weights:?}: q{i} has {actual}, wanted {expected}"
             );
         }
     }
 }
 
 #[test]
-fn keys_never_move_without_need() {
+fn adding_or_removing_queue_moves_only_its_keys() {
     let mut world = world(&[("a", "1"), ("b", "2"), ("c", "2"), ("d", "5")]);
     let before = assignment(&world.table);
     // Adding one moves only what it gains.
     world.queue("e").bind("x", "3", "e");
     let with = assignment(&world.table);
-    for (was, is) in before.iter().zip(&with) {
-        assert!(was == is || is == "e", "{was} became {is}");
+    for (previous, actual) in before.iter().zip(&with) {
+        assert!(
+            previous == actual || actual == "e",
+            "{previous} became {actual}"
+        );
     }
     // Removing one moves only what it had; declared anew, it gets the same keys back.
     world.run(delete_queue("c"));
     let without = assignment(&world.table);
-    for (was, is) in with.iter().zip(&without) {
-        assert!(was == is || was == "c", "{was} became {is}");
+    for (previous, actual) in with.iter().zip(&without) {
+        assert!(
+            previous == actual || previous == "c",
+            "{previous} became {actual}"
+        );
     }
     world.queue("c").bind("x", "2", "c");
     assert_eq!(assignment(&world.table), with);
-    world.check();
+    world.assert_consistent();
 }
 
 #[test]
-fn the_choice_is_a_function_of_the_bindings_alone() {
+fn assignment_depends_only_on_bindings() {
     let one = world(&[("a", "1"), ("b", "2"), ("c", "2")]);
     let mut other = world(&[("c", "2"), ("z", "9"), ("b", "2")]);
     other.run(delete_queue("z"));
@@ -123,7 +129,7 @@ fn the_choice_is_a_function_of_the_bindings_alone() {
 }
 
 #[test]
-fn the_choice_is_the_same_in_every_release() {
+fn assignment_is_stable_across_releases() {
     let world = world(&[("a", "1"), ("b", "2"), ("c", "2"), ("d", "7")]);
     let chosen: String = assignment(&world.table)[..64].concat();
     assert_eq!(
@@ -134,37 +140,42 @@ fn the_choice_is_the_same_in_every_release() {
 
 /// A08.
 #[test]
-fn several_bindings_of_one_queue_add_up_and_none_of_them_is_a_black_hole() {
+fn weights_of_bindings_to_one_queue_add_up() {
     let mut world = world(&[("q1", "1"), ("q2", "1")]);
     let with_arguments = || Binding {
         arguments: args([("a", OwnedValue::I32(1))]),
         ..binding("x", "1", "q1")
     };
     world.bind("x", "10", "q1");
-    world.done(Command::Bind(with_arguments()));
-    let share = |world: &World| {
+    world.run_ok(Command::Bind(with_arguments()));
+    let share = |world: &TableFixture| {
         shares(&assignment(&world.table))
             .get("q1")
             .copied()
             .unwrap_or(0.0)
     };
-    let near = |is: f64, wanted: f64| assert!((is - wanted).abs() < 0.02, "{is}, wanted {wanted}");
+    let near = |actual: f64, expected: f64| {
+        assert!(
+            (actual - expected).abs() < 0.02,
+            "{actual}, wanted {expected}"
+        )
+    };
     near(share(&world), 12.0 / 13.0);
-    world.done(Command::Unbind(binding("x", "10", "q1")));
+    world.run_ok(Command::Unbind(binding("x", "10", "q1")));
     near(share(&world), 2.0 / 3.0);
-    world.done(Command::Unbind(with_arguments()));
+    world.run_ok(Command::Unbind(with_arguments()));
     near(share(&world), 0.5);
-    world.check();
-    world.done(Command::Unbind(binding("x", "1", "q1")));
+    world.assert_consistent();
+    world.run_ok(Command::Unbind(binding("x", "1", "q1")));
     near(share(&world), 0.0);
-    world.done(Command::Unbind(binding("x", "1", "q2")));
+    world.run_ok(Command::Unbind(binding("x", "1", "q2")));
     assert!(world.route("x", "k").is_empty());
-    world.check();
+    world.assert_consistent();
 }
 
 /// A09.
 #[test]
-fn bad_weights_are_refused_and_recorded_nowhere() {
+fn invalid_weight_is_refused_and_not_stored() {
     let mut world = world(&[("q", "1")]);
     let digest = world.table.digest();
     for key in [
@@ -179,7 +190,9 @@ fn bad_weights_are_refused_and_recorded_nowhere() {
         "100000000",
     ] {
         assert_eq!(
-            world.refused(Command::Bind(binding("x", key, "q"))).code,
+            world
+                .run_refused(Command::Bind(binding("x", key, "q")))
+                .code,
             406,
             "{key:?}"
         );
@@ -195,9 +208,9 @@ fn hashing_on(name: &str, value: &str) -> Command {
     })
 }
 
-fn with_queues(command: Command) -> World {
-    let mut world = World::new();
-    world.done(command);
+fn with_queues(command: Command) -> TableFixture {
+    let mut world = TableFixture::new();
+    world.run_ok(command);
     for i in 0..16 {
         let queue = format!("q{i}");
         world.queue(&queue).bind("x", "1", &queue);
@@ -206,7 +219,7 @@ fn with_queues(command: Command) -> World {
 }
 
 #[test]
-fn a_header_can_be_hashed_instead_of_the_key() {
+fn hash_header_replaces_routing_key() {
     let world = with_queues(hashing_on("hash-header", "user"));
     let goes_to = |value: OwnedValue, key: &[u8]| {
         world
@@ -237,7 +250,7 @@ fn a_header_can_be_hashed_instead_of_the_key() {
 }
 
 #[test]
-fn properties_can_be_hashed_instead_of_the_key() {
+fn hash_property_replaces_routing_key() {
     for property in ["message_id", "correlation_id", "timestamp"] {
         let world = with_queues(hashing_on("hash-property", property));
         let goes_to = |i: u64, key: &[u8]| {
@@ -263,8 +276,8 @@ fn properties_can_be_hashed_instead_of_the_key() {
 }
 
 #[test]
-fn bad_hash_arguments_are_refused() {
-    let mut world = World::new();
+fn invalid_hash_arguments_are_refused() {
+    let mut world = TableFixture::new();
     let both = args([
         ("hash-header", text("a")),
         ("hash-property", text("message_id")),
@@ -274,11 +287,13 @@ fn bad_hash_arguments_are_refused() {
         ..exchange("x", "x-consistent-hash")
     });
     assert_eq!(
-        world.refused(both).text,
+        world.run_refused(both).text,
         "hash-header and hash-property are mutually exclusive"
     );
     assert_eq!(
-        world.refused(hashing_on("hash-property", "priority")).text,
+        world
+            .run_refused(hashing_on("hash-property", "priority"))
+            .text,
         "Unsupported property: priority"
     );
     let number = args([("hash-header", OwnedValue::I32(1))]);
@@ -286,12 +301,12 @@ fn bad_hash_arguments_are_refused() {
         arguments: number,
         ..exchange("x", "x-consistent-hash")
     });
-    assert_eq!(world.refused(number).code, 406);
+    assert_eq!(world.run_refused(number).code, 406);
 }
 
 #[test]
-fn exchanges_are_destinations_too() {
-    let mut world = World::new();
+fn exchange_and_queue_with_same_name_share_keys() {
+    let mut world = TableFixture::new();
     world
         .exchange("x", "x-consistent-hash")
         .exchange("same", "fanout")

@@ -4,12 +4,15 @@
 
 mod world;
 
-use warren_model::command::{DeclareExchange, DeclareQueue, Place};
-use warren_model::{Command, Incarnation, Level, NodeId, Outcome, SessionId, ShardId};
+use warren_model::command::{DeclareExchange, DeclareQueue, QueueLocation};
+use warren_model::{
+    Command, CommandOutcome, FeatureLevel, Incarnation, NodeId, SessionId, ShardId,
+};
 use warren_protocol::OwnedValue;
-use warren_routing::{Check, Event, Table};
+use warren_routing::{CheckResult, Table, TableEvent};
 use world::{
-    ME, OTHER, World, args, binding, delete_exchange, exchange, exchange_binding, queue, text,
+    ME, OTHER, TableFixture, args, binding, delete_exchange, exchange, exchange_binding, queue,
+    text,
 };
 
 fn ttl(value: OwnedValue) -> DeclareQueue {
@@ -21,18 +24,18 @@ fn ttl(value: OwnedValue) -> DeclareQueue {
 
 /// A01.
 #[test]
-fn redeclaring_compares_integers_by_value_and_everything_else_by_type() {
-    let mut world = World::new();
+fn redeclare_ignores_integer_width_but_not_type() {
+    let mut world = TableFixture::new();
     let created = world.run(Command::DeclareQueue(ttl(OwnedValue::I32(100))));
-    let Outcome::Queue {
+    let CommandOutcome::Queue {
         id,
-        place,
+        location: place,
         created: true,
     } = created
     else {
         panic!("{created:?}")
     };
-    assert_eq!(world.events, [Event::QueueCreated { id, place }]);
+    assert_eq!(world.events, [TableEvent::QueueCreated { id, place }]);
     let digest = world.table.digest();
     let widths = [
         OwnedValue::I8(100),
@@ -46,17 +49,17 @@ fn redeclaring_compares_integers_by_value_and_everything_else_by_type() {
     for value in widths {
         assert_eq!(
             world.table.check_queue(&ttl(value.clone())),
-            Check::Equivalent(Outcome::Queue {
+            CheckResult::Equivalent(CommandOutcome::Queue {
                 id,
-                place,
+                location: place,
                 created: false
             })
         );
         assert_eq!(
             world.run(Command::DeclareQueue(ttl(value))),
-            Outcome::Queue {
+            CommandOutcome::Queue {
                 id,
-                place,
+                location: place,
                 created: false
             }
         );
@@ -78,10 +81,10 @@ fn redeclaring_compares_integers_by_value_and_everything_else_by_type() {
         ),
     ];
     for (declare, expected) in cases {
-        let Check::Refused(checked) = world.table.check_queue(&declare) else {
+        let CheckResult::Refused(checked) = world.table.check_queue(&declare) else {
             panic!("{declare:?}")
         };
-        let refusal = world.refused(Command::DeclareQueue(declare));
+        let refusal = world.run_refused(Command::DeclareQueue(declare));
         assert_eq!(
             (refusal.code, refusal.text.as_str()),
             (406, expected.as_str())
@@ -98,14 +101,14 @@ fn redeclaring_compares_integers_by_value_and_everything_else_by_type() {
         ..ttl(OwnedValue::I64(1))
     };
     assert_eq!(
-        world.refused(Command::DeclareQueue(declare)).text,
+        world.run_refused(Command::DeclareQueue(declare)).text,
         "inequivalent arg 'x-message-ttl' for queue 'plain' in vhost '/': received the value '1' of type 'long' but current is none"
     );
 }
 
 #[test]
-fn arguments_that_no_queue_type_knows_are_kept_and_not_compared() {
-    let mut world = World::new();
+fn unknown_arguments_are_stored_but_not_compared() {
+    let mut world = TableFixture::new();
     let with = |value: i32| DeclareQueue {
         arguments: args([("my-own", OwnedValue::I32(value))]),
         ..queue("q")
@@ -113,7 +116,7 @@ fn arguments_that_no_queue_type_knows_are_kept_and_not_compared() {
     world.run(Command::DeclareQueue(with(1)));
     assert!(matches!(
         world.table.check_queue(&with(2)),
-        Check::Equivalent(_)
+        CheckResult::Equivalent(_)
     ));
     assert_eq!(
         world.table.queue("/", "q").unwrap().arguments,
@@ -122,8 +125,8 @@ fn arguments_that_no_queue_type_knows_are_kept_and_not_compared() {
 }
 
 #[test]
-fn naming_the_default_type_is_naming_none() {
-    let mut world = World::new();
+fn explicit_classic_type_is_equivalent_to_no_type() {
+    let mut world = TableFixture::new();
     let typed = |name: &str, kind: &str| DeclareQueue {
         arguments: args([("x-queue-type", text(kind))]),
         ..queue(name)
@@ -131,9 +134,9 @@ fn naming_the_default_type_is_naming_none() {
     world.queue("q");
     assert!(matches!(
         world.table.check_queue(&typed("q", "classic")),
-        Check::Equivalent(_)
+        CheckResult::Equivalent(_)
     ));
-    let Check::Refused(refusal) = world.table.check_queue(&typed("q", "quorum")) else {
+    let CheckResult::Refused(refusal) = world.table.check_queue(&typed("q", "quorum")) else {
         panic!()
     };
     assert_eq!(
@@ -143,7 +146,7 @@ fn naming_the_default_type_is_naming_none() {
     world.run(Command::DeclareQueue(typed("c", "classic")));
     assert!(matches!(
         world.table.check_queue(&queue("c")),
-        Check::Equivalent(_)
+        CheckResult::Equivalent(_)
     ));
     world.run(Command::DeclareQueue(typed("r", "quorum")));
     assert_eq!(world.table.queue("/", "r").unwrap().kind, "quorum");
@@ -152,8 +155,8 @@ fn naming_the_default_type_is_naming_none() {
 
 /// A02.
 #[test]
-fn an_exclusive_queue_is_locked_before_anything_else() {
-    let mut world = World::new();
+fn exclusive_lock_error_takes_precedence() {
+    let mut world = TableFixture::new();
     world.exchange("x", "direct");
     let exclusive = DeclareQueue {
         exclusive: true,
@@ -161,7 +164,7 @@ fn an_exclusive_queue_is_locked_before_anything_else() {
     };
     assert!(matches!(
         world.run(Command::DeclareQueue(exclusive.clone())),
-        Outcome::Queue { created: true, .. }
+        CommandOutcome::Queue { created: true, .. }
     ));
     let locked = "cannot obtain exclusive access to locked queue 'q1' in vhost '/'. It could be originally declared on another connection \
                   or the exclusive property value does not match that of the original declaration.";
@@ -195,7 +198,7 @@ fn an_exclusive_queue_is_locked_before_anything_else() {
         },
     ];
     for command in commands {
-        let refusal = world.refused(command);
+        let refusal = world.run_refused(command);
         assert_eq!((refusal.code, refusal.text.as_str()), (405, locked));
     }
     assert_eq!(
@@ -212,13 +215,13 @@ fn an_exclusive_queue_is_locked_before_anything_else() {
     );
     assert!(matches!(
         world.table.check_queue(&exclusive),
-        Check::Equivalent(_)
+        CheckResult::Equivalent(_)
     ));
     // The other way round: an ordinary queue is not exclusive to anybody.
     world.queue("q2");
     assert_eq!(
         world
-            .refused(Command::DeclareQueue(DeclareQueue {
+            .run_refused(Command::DeclareQueue(DeclareQueue {
                 exclusive: true,
                 ..queue("q2")
             }))
@@ -237,9 +240,9 @@ fn an_exclusive_queue_is_locked_before_anything_else() {
 }
 
 #[test]
-fn the_owners_node_may_clean_up_one_life_of_an_exclusive_queue() {
-    let mut world = World::new();
-    let Outcome::Queue { id, .. } = world.run(Command::DeclareQueue(DeclareQueue {
+fn broker_can_delete_exclusive_queue_by_id() {
+    let mut world = TableFixture::new();
+    let CommandOutcome::Queue { id, .. } = world.run(Command::DeclareQueue(DeclareQueue {
         exclusive: true,
         ..queue("q")
     })) else {
@@ -252,40 +255,40 @@ fn the_owners_node_may_clean_up_one_life_of_an_exclusive_queue() {
         only,
         session: node,
     };
-    assert_eq!(world.refused(delete(None)).code, 405);
+    assert_eq!(world.run_refused(delete(None)).code, 405);
     assert!(
-        matches!(world.run(delete(Some(id))), Outcome::Queue { id: gone, created: false, .. } if gone == id)
+        matches!(world.run(delete(Some(id))), CommandOutcome::Queue { id: gone, created: false, .. } if gone == id)
     );
     assert_eq!(
         world.run(delete(Some(id))),
-        Outcome::Done,
+        CommandOutcome::Done,
         "deleting what is missing is fine"
     );
     world.queue("q");
     assert_eq!(
         world.run(delete(Some(id))),
-        Outcome::Done,
+        CommandOutcome::Done,
         "another life of the queue is left alone"
     );
     assert!(world.table.queue("/", "q").is_some());
 }
 
 #[test]
-fn exchanges_compare_their_properties_and_only_the_alternate_of_their_arguments() {
-    let mut world = World::new();
+fn exchange_redeclare_compares_properties_and_alternate_only() {
+    let mut world = TableFixture::new();
     let arguments = args([("alternate-exchange", text("a")), ("other", text("1"))]);
     let declare = DeclareExchange {
         arguments,
         ..exchange("x", "topic")
     };
-    world.done(Command::DeclareExchange(declare.clone()));
+    world.run_ok(Command::DeclareExchange(declare.clone()));
     let same = DeclareExchange {
         arguments: args([("alternate-exchange", text("a"))]),
         ..declare.clone()
     };
     assert_eq!(
         world.table.check_exchange(&same),
-        Check::Equivalent(Outcome::Done)
+        CheckResult::Equivalent(CommandOutcome::Done)
     );
     let cases = [
         (
@@ -325,7 +328,7 @@ fn exchanges_compare_their_properties_and_only_the_alternate_of_their_arguments(
         ),
     ];
     for (declare, expected) in cases {
-        let refusal = world.refused(Command::DeclareExchange(declare));
+        let refusal = world.run_refused(Command::DeclareExchange(declare));
         assert_eq!((refusal.code, refusal.text.as_str()), (406, expected));
     }
     let bad = DeclareExchange {
@@ -333,10 +336,10 @@ fn exchanges_compare_their_properties_and_only_the_alternate_of_their_arguments(
         ..exchange("y", "topic")
     };
     assert_eq!(
-        world.refused(Command::DeclareExchange(bad)).text,
+        world.run_refused(Command::DeclareExchange(bad)).text,
         "invalid type 'signedint' for arg 'alternate-exchange' in exchange 'y' in vhost '/'"
     );
-    let unknown = world.refused(Command::DeclareExchange(exchange("y", "x-unheard-of")));
+    let unknown = world.run_refused(Command::DeclareExchange(exchange("y", "x-unheard-of")));
     assert_eq!(
         (unknown.code, unknown.text.as_str()),
         (406, "unknown exchange type 'x-unheard-of'")
@@ -345,8 +348,8 @@ fn exchanges_compare_their_properties_and_only_the_alternate_of_their_arguments(
 
 /// A27.
 #[test]
-fn the_default_exchange_and_reserved_names_are_off_limits() {
-    let mut world = World::new();
+fn default_exchange_and_reserved_names_are_refused() {
+    let mut world = TableFixture::new();
     world.exchange("x", "direct").queue("q");
     let default = "operation not permitted on the default exchange";
     let commands = [
@@ -358,7 +361,7 @@ fn the_default_exchange_and_reserved_names_are_off_limits() {
         Command::Bind(exchange_binding("x", "k", "")),
     ];
     for command in commands {
-        let refusal = world.refused(command);
+        let refusal = world.run_refused(command);
         assert_eq!((refusal.code, refusal.text.as_str()), (403, default));
     }
     assert_eq!(
@@ -393,18 +396,18 @@ fn the_default_exchange_and_reserved_names_are_off_limits() {
         ),
     ];
     for (command, expected) in cases {
-        let refusal = world.refused(command);
+        let refusal = world.run_refused(command);
         assert_eq!((refusal.code, refusal.text.as_str()), (403, expected));
     }
     assert_eq!(
         world
             .table
             .check_exchange(&exchange("amq.direct", "direct")),
-        Check::Equivalent(Outcome::Done)
+        CheckResult::Equivalent(CommandOutcome::Done)
     );
     assert_eq!(
         world
-            .refused(Command::DeclareExchange(exchange("amq.direct", "fanout")))
+            .run_refused(Command::DeclareExchange(exchange("amq.direct", "fanout")))
             .code,
         406
     );
@@ -414,15 +417,15 @@ fn the_default_exchange_and_reserved_names_are_off_limits() {
     };
     assert!(matches!(
         world.run(Command::DeclareQueue(server_named)),
-        Outcome::Queue { created: true, .. }
+        CommandOutcome::Queue { created: true, .. }
     ));
     // A reserved name is refused for what is there as well, before the question whose it is.
     for exclusive in [false, true] {
-        let given = DeclareQueue {
+        let declare = DeclareQueue {
             exclusive,
             ..queue("amq.gen-1")
         };
-        let refusal = world.refused(Command::DeclareQueue(given));
+        let refusal = world.run_refused(Command::DeclareQueue(declare));
         let expected = "queue name 'amq.gen-1' contains reserved prefix 'amq.*'";
         assert_eq!((refusal.code, refusal.text.as_str()), (403, expected));
     }
@@ -447,7 +450,7 @@ fn the_default_exchange_and_reserved_names_are_off_limits() {
 
 #[test]
 fn known_queue_arguments_are_validated() {
-    let mut world = World::new();
+    let mut world = TableFixture::new();
     let quorum = || ("x-queue-type", text("quorum"));
     let cases: Vec<(Vec<u8>, &str)> = vec![
         (
@@ -516,7 +519,7 @@ fn known_queue_arguments_are_validated() {
         ),
     ];
     for (arguments, expected) in cases {
-        let refusal = world.refused(Command::DeclareQueue(DeclareQueue {
+        let refusal = world.run_refused(Command::DeclareQueue(DeclareQueue {
             arguments,
             ..queue("q")
         }));
@@ -526,7 +529,7 @@ fn known_queue_arguments_are_validated() {
         arguments: args([quorum()]),
         ..queue("q")
     };
-    let transient = world.refused(Command::DeclareQueue(DeclareQueue {
+    let transient = world.run_refused(Command::DeclareQueue(DeclareQueue {
         durable: false,
         ..quorum.clone()
     }));
@@ -536,7 +539,7 @@ fn known_queue_arguments_are_validated() {
     );
     assert_eq!(
         world
-            .refused(Command::DeclareQueue(DeclareQueue {
+            .run_refused(Command::DeclareQueue(DeclareQueue {
                 exclusive: true,
                 ..quorum
             }))
@@ -555,30 +558,33 @@ fn known_queue_arguments_are_validated() {
             arguments: good,
             ..queue("q")
         })),
-        Outcome::Queue { created: true, .. }
+        CommandOutcome::Queue { created: true, .. }
     ));
-    world.check();
+    world.assert_consistent();
 }
 
 #[test]
-fn a_place_that_is_gone_has_to_be_chosen_anew() {
-    let mut world = World::new();
+fn declare_at_unavailable_location_returns_retry() {
+    let mut world = TableFixture::new();
     let at = |place| {
         Command::DeclareQueue(DeclareQueue {
-            place,
+            location: place,
             ..queue("q")
         })
     };
     let digest = world.table.digest();
     assert_eq!(
-        world.run(at(Place::Node(NodeId(1), Incarnation(2)))),
-        Outcome::Retry
+        world.run(at(QueueLocation::Node(NodeId(1), Incarnation(2)))),
+        CommandOutcome::Retry
     );
     assert_eq!(
-        world.run(at(Place::Node(NodeId(9), Incarnation(1)))),
-        Outcome::Retry
+        world.run(at(QueueLocation::Node(NodeId(9), Incarnation(1)))),
+        CommandOutcome::Retry
     );
-    assert_eq!(world.run(at(Place::Shard(ShardId(8)))), Outcome::Retry);
+    assert_eq!(
+        world.run(at(QueueLocation::Shard(ShardId(8)))),
+        CommandOutcome::Retry
+    );
     let gone = SessionId {
         incarnation: Incarnation(0),
         ..ME
@@ -590,25 +596,25 @@ fn a_place_that_is_gone_has_to_be_chosen_anew() {
     };
     assert_eq!(
         world.run(Command::DeclareQueue(orphan)),
-        Outcome::Retry,
+        CommandOutcome::Retry,
         "nobody would delete it any more"
     );
     assert_eq!(world.table.digest(), digest);
     assert!(matches!(
-        world.run(at(Place::Node(NodeId(1), Incarnation(1)))),
-        Outcome::Queue { created: true, .. }
+        world.run(at(QueueLocation::Node(NodeId(1), Incarnation(1)))),
+        CommandOutcome::Queue { created: true, .. }
     ));
     // An equivalent redeclare is answered whatever place it proposes.
     assert!(matches!(
-        world.run(at(Place::Node(NodeId(9), Incarnation(1)))),
-        Outcome::Queue { created: false, .. }
+        world.run(at(QueueLocation::Node(NodeId(9), Incarnation(1)))),
+        CommandOutcome::Queue { created: false, .. }
     ));
 }
 
 #[test]
-fn a_missing_virtual_host_refuses_everything_in_it() {
-    let mut world = World::new();
-    let refusal = world.refused(Command::DeclareQueue(DeclareQueue {
+fn declare_in_missing_vhost_is_refused() {
+    let mut world = TableFixture::new();
+    let refusal = world.run_refused(Command::DeclareQueue(DeclareQueue {
         vhost: "v".into(),
         ..queue("q")
     }));
@@ -618,7 +624,7 @@ fn a_missing_virtual_host_refuses_everything_in_it() {
     );
     assert_eq!(
         world
-            .refused(Command::DeclareExchange(DeclareExchange {
+            .run_refused(Command::DeclareExchange(DeclareExchange {
                 vhost: "v".into(),
                 ..exchange("x", "direct")
             }))
@@ -626,24 +632,24 @@ fn a_missing_virtual_host_refuses_everything_in_it() {
         530
     );
     assert_eq!(world.table.queues("v").count(), 0);
-    world.done(Command::PutVhost { name: "v".into() });
+    world.run_ok(Command::PutVhost { name: "v".into() });
     assert_eq!(world.table.exchanges("v").count(), 6);
     assert!(matches!(
         world.run(Command::DeclareQueue(DeclareQueue {
             vhost: "v".into(),
             ..queue("q")
         })),
-        Outcome::Queue { created: true, .. }
+        CommandOutcome::Queue { created: true, .. }
     ));
-    world.check();
+    world.assert_consistent();
 }
 
 #[test]
-fn a_shard_has_the_replicas_that_the_most_demanding_of_its_queues_asks_for() {
-    let mut world = World::new();
+fn shard_group_size_is_maximum_of_its_queues() {
+    let mut world = TableFixture::new();
     let declare = |name: &str, shard, size: i64| {
         Command::DeclareQueue(DeclareQueue {
-            place: Place::Shard(ShardId(shard)),
+            location: QueueLocation::Shard(ShardId(shard)),
             arguments: args([
                 ("x-queue-type", text("quorum")),
                 ("x-quorum-initial-group-size", OwnedValue::I64(size)),
@@ -651,18 +657,19 @@ fn a_shard_has_the_replicas_that_the_most_demanding_of_its_queues_asks_for() {
             ..queue(name)
         })
     };
-    let sizes = |world: &World| [0, 1, 2].map(|shard| world.table.group_size(ShardId(shard)));
+    let sizes =
+        |world: &TableFixture| [0, 1, 2].map(|shard| world.table.group_size(ShardId(shard)));
     assert_eq!(sizes(&world), [0, 0, 0]);
     for (name, shard, size) in [("a", 1, 5), ("b", 1, 7), ("c", 1, 7), ("d", 2, i64::MAX)] {
         assert!(matches!(
             world.run(declare(name, shard, size)),
-            Outcome::Queue { created: true, .. }
+            CommandOutcome::Queue { created: true, .. }
         ));
     }
     // Declared again it counts once.
     world.run(declare("a", 1, 5));
     assert_eq!(sizes(&world), [0, 7, u32::MAX]);
-    world.check();
+    world.assert_consistent();
     let restored = Table::restore(world.table.records(), world.table.index()).unwrap();
     assert_eq!(restored.group_size(ShardId(1)), 7);
     for (name, left) in [("b", 7), ("c", 5), ("a", 0)] {
@@ -677,13 +684,13 @@ fn a_shard_has_the_replicas_that_the_most_demanding_of_its_queues_asks_for() {
 }
 
 #[test]
-fn a_barrier_changes_nothing_in_the_form_of_any_level() {
-    let mut world = World::new();
+fn barrier_changes_nothing_at_any_feature_level() {
+    let mut world = TableFixture::new();
     let before = world.table.digest();
-    for level in [Level::FIRST, Level::NEWEST] {
+    for level in [FeatureLevel::FIRST, FeatureLevel::NEWEST] {
         let barrier = Command::barrier_at(level, "/", ME);
-        assert_eq!(barrier.level(), level.min(Level::BARRIERS));
-        world.done(barrier);
+        assert_eq!(barrier.level(), level.min(FeatureLevel::BARRIERS));
+        world.run_ok(barrier);
     }
     assert_eq!(world.table.digest(), before);
 }

@@ -7,14 +7,14 @@ mod world;
 use warren_model::Command;
 use warren_model::command::{Binding, DeclareExchange};
 use warren_protocol::OwnedValue;
-use warren_routing::{RouteError, Via};
+use warren_routing::{ReachedVia, RouteError};
 use world::{
-    World, args, binding, delete_exchange, delete_queue, exchange, exchange_binding, text,
+    TableFixture, args, binding, delete_exchange, delete_queue, exchange, exchange_binding, text,
 };
 
 #[test]
 fn direct_matches_equal_keys() {
-    let mut world = World::new();
+    let mut world = TableFixture::new();
     world.exchange("x", "direct").queues(&["a", "b"]);
     world
         .bind("x", "k", "a")
@@ -24,14 +24,14 @@ fn direct_matches_equal_keys() {
     assert_eq!(world.route("x", "other"), ["b"]);
     assert!(world.route("x", "").is_empty());
     assert!(world.cacheable("x"));
-    world.done(Command::Unbind(binding("x", "k", "a")));
+    world.run_ok(Command::Unbind(binding("x", "k", "a")));
     assert_eq!(world.route("x", "k"), ["b"]);
-    world.check();
+    world.assert_consistent();
 }
 
 #[test]
-fn each_queue_gets_a_message_once_however_many_bindings_and_keys_match() {
-    let mut world = World::new();
+fn queue_with_several_matches_gets_message_once() {
+    let mut world = TableFixture::new();
     world
         .exchange("x", "direct")
         .exchange("t", "topic")
@@ -61,7 +61,7 @@ fn each_queue_gets_a_message_once_however_many_bindings_and_keys_match() {
 
 #[test]
 fn fanout_ignores_keys() {
-    let mut world = World::new();
+    let mut world = TableFixture::new();
     world
         .queues(&["a", "b"])
         .bind("amq.fanout", "x", "a")
@@ -70,8 +70,8 @@ fn fanout_ignores_keys() {
 }
 
 #[test]
-fn the_default_exchange_reaches_every_queue_by_name_without_bindings() {
-    let mut world = World::new();
+fn default_exchange_routes_by_queue_name() {
+    let mut world = TableFixture::new();
     world.queue("q1");
     assert_eq!(world.route("", "q1"), ["q1"]);
     assert!(world.route("", "q2").is_empty());
@@ -81,14 +81,14 @@ fn the_default_exchange_reaches_every_queue_by_name_without_bindings() {
 }
 
 #[test]
-fn missing_and_internal_exchanges_refuse() {
-    let mut world = World::new();
+fn publish_to_missing_or_internal_exchange_is_refused() {
+    let mut world = TableFixture::new();
     let missing = world.route_raw("x", &[b""], &[]).unwrap_err();
     assert_eq!(
         (missing.refusal().code, missing.refusal().text.as_str()),
         (404, "no exchange 'x' in vhost '/'")
     );
-    world.done(Command::DeclareExchange(DeclareExchange {
+    world.run_ok(Command::DeclareExchange(DeclareExchange {
         internal: true,
         ..exchange("i", "fanout")
     }));
@@ -108,7 +108,7 @@ fn missing_and_internal_exchanges_refuse() {
         "bindings lead into internal exchanges"
     );
     // A27: an internal exchange can be deleted.
-    world.done(delete_exchange("i"));
+    world.run_ok(delete_exchange("i"));
     assert!(matches!(
         world.route_raw("i", &[b""], &[]),
         Err(RouteError::NoExchange { .. })
@@ -117,8 +117,8 @@ fn missing_and_internal_exchanges_refuse() {
 
 /// A05.
 #[test]
-fn topic_wildcards_take_zero_words_where_they_should() {
-    let mut world = World::new();
+fn topic_hash_matches_zero_words_and_star_does_not() {
+    let mut world = TableFixture::new();
     world.exchange("t", "topic");
     for pattern in [
         "#", "#.#", "*", "#.*", "*.#", "a.#", "#.a", "a.#.b", "a.*.c.#", "a.*.#.b", "",
@@ -148,7 +148,7 @@ fn topic_wildcards_take_zero_words_where_they_should() {
         expected.sort_unstable();
         assert_eq!(world.route("t", key), expected, "key '{key}'");
     }
-    world.check();
+    world.assert_consistent();
 }
 
 /// A queue needs a name where a pattern may be empty.
@@ -157,8 +157,8 @@ fn pattern_queue(pattern: &str) -> &str {
 }
 
 #[test]
-fn empty_words_are_words_and_wildcards_need_not_be_words_of_their_own() {
-    let mut world = World::new();
+fn topic_empty_words_and_embedded_wildcards_are_literal() {
+    let mut world = TableFixture::new();
     world
         .exchange("t", "topic")
         .queues(&["dot", "trail", "lit", "two"]);
@@ -179,22 +179,22 @@ fn empty_words_are_words_and_wildcards_need_not_be_words_of_their_own() {
 }
 
 #[test]
-fn many_hashes_stay_cheap() {
-    let mut world = World::new();
+fn topic_pattern_with_many_hashes_matches_quickly() {
+    let mut world = TableFixture::new();
     world.exchange("t", "topic").queue("q");
     let hashes = vec!["#"; 100].join(".");
     world.bind("t", &format!("{hashes}.x"), "q");
     let key = vec!["w"; 120].join(".");
     assert!(world.route("t", &key).is_empty());
     assert_eq!(world.route("t", &format!("{key}.x")), ["q"]);
-    world.done(Command::Unbind(binding("t", &format!("{hashes}.x"), "q")));
+    world.run_ok(Command::Unbind(binding("t", &format!("{hashes}.x"), "q")));
     assert!(world.route("t", &format!("{key}.x")).is_empty());
 }
 
 /// A06.
 #[test]
-fn an_empty_key_stays_inside_its_exchange() {
-    let mut world = World::new();
+fn empty_binding_key_does_not_leak_between_exchanges() {
+    let mut world = TableFixture::new();
     world
         .exchange("x1", "topic")
         .exchange("x2", "topic")
@@ -207,24 +207,24 @@ fn an_empty_key_stays_inside_its_exchange() {
     }
     for (source, queue) in [("x1", "q1"), ("x2", "q2"), ("x3", "q3")] {
         assert_eq!(world.route(source, ""), [queue]);
-        world.done(Command::Unbind(binding(source, "", queue)));
+        world.run_ok(Command::Unbind(binding(source, "", queue)));
         assert!(world.route(source, "").is_empty());
     }
-    world.check();
+    world.assert_consistent();
 }
 
 /// A03.
 #[test]
-fn arguments_are_part_of_a_bindings_identity() {
+fn binding_identity_includes_arguments() {
     for kind in ["direct", "fanout", "topic"] {
-        let mut world = World::new();
+        let mut world = TableFixture::new();
         world.exchange("x1", kind).queue("q1");
         let one = || args([("a", OwnedValue::I32(1)), ("b", text("z"))]);
-        let one_turned = args([("b", text("z")), ("a", OwnedValue::I32(1))]);
+        let one_reordered = args([("b", text("z")), ("a", OwnedValue::I32(1))]);
         let two = args([("a", OwnedValue::I32(2))]);
         world.bind_with("x1", "k", "q1", one());
         world.bind_with("x1", "k", "q1", two.clone());
-        world.bind_with("x1", "k", "q1", one_turned.clone());
+        world.bind_with("x1", "k", "q1", one_reordered.clone());
         assert_eq!(world.binding_count(), 2);
         assert_eq!(world.route("x1", "k"), ["q1"]);
         let unbind = |arguments| {
@@ -233,23 +233,23 @@ fn arguments_are_part_of_a_bindings_identity() {
                 ..binding("x1", "k", "q1")
             })
         };
-        world.done(unbind(one_turned));
+        world.run_ok(unbind(one_reordered));
         assert_eq!(world.route("x1", "k"), ["q1"]);
-        world.done(unbind(Vec::new()));
+        world.run_ok(unbind(Vec::new()));
         assert_eq!(
             (world.binding_count(), world.route("x1", "k").len()),
             (1, 1)
         );
-        world.done(unbind(two));
+        world.run_ok(unbind(two));
         assert!(world.route("x1", "k").is_empty());
-        world.check();
+        world.assert_consistent();
     }
 }
 
 /// A10.
 #[test]
-fn deleting_an_exchange_takes_its_bindings_from_both_sides() {
-    let mut world = World::new();
+fn deleting_exchange_removes_incoming_and_outgoing_bindings() {
+    let mut world = TableFixture::new();
     let sources = [
         ("direct", "k"),
         ("topic", "#"),
@@ -270,20 +270,20 @@ fn deleting_an_exchange_takes_its_bindings_from_both_sides() {
             .bind_exchange(&source, key, "y1")
             .bind_exchange(&source, key, "y2");
     }
-    world.done(delete_exchange("y1"));
+    world.run_ok(delete_exchange("y1"));
     assert_eq!(world.binding_count(), 6);
     world.exchange("y1", "fanout").bind("y1", "", "q1");
     for (kind, _) in sources {
         assert_eq!(world.route(&format!("from-{kind}"), "k"), ["q2"], "{kind}");
     }
-    world.done(delete_exchange("from-direct"));
+    world.run_ok(delete_exchange("from-direct"));
     assert_eq!(world.route("y2", ""), ["q2"]);
-    world.check();
+    world.assert_consistent();
 }
 
 #[test]
-fn cycles_of_bindings_end() {
-    let mut world = World::new();
+fn binding_cycle_terminates() {
+    let mut world = TableFixture::new();
     world
         .exchange("a", "fanout")
         .exchange("b", "topic")
@@ -301,7 +301,7 @@ fn cycles_of_bindings_end() {
     for entrance in ["a", "b", "c"] {
         assert_eq!(world.route(entrance, "k"), ["qa", "qb", "qc"]);
     }
-    world.check();
+    world.assert_consistent();
 }
 
 fn with_alternate(name: &str, kind: &str, alternate: &str) -> Command {
@@ -315,9 +315,9 @@ fn with_alternate(name: &str, kind: &str, alternate: &str) -> Command {
 /// A12.
 #[test]
 fn alternate_exchanges_chain_cycle_and_may_be_missing() {
-    let mut world = World::new();
+    let mut world = TableFixture::new();
     for (name, alternate) in [("x1", "x2"), ("x2", "x3"), ("x3", "x1")] {
-        world.done(with_alternate(name, "direct", alternate));
+        world.run_ok(with_alternate(name, "direct", alternate));
     }
     assert!(
         world.route("x1", "k").is_empty(),
@@ -329,32 +329,32 @@ fn alternate_exchanges_chain_cycle_and_may_be_missing() {
     assert_eq!(world.route("x1", "k"), ["q1"]);
     assert!(world.cacheable("x1"));
 
-    world.done(with_alternate("x4", "direct", "later"));
+    world.run_ok(with_alternate("x4", "direct", "later"));
     assert!(world.route("x4", "k").is_empty());
     world.exchange("later", "fanout").bind("later", "", "q1");
     assert_eq!(world.route("x4", "k"), ["q1"], "works as soon as it exists");
 
-    world.done(with_alternate("x5", "direct", "x6"));
+    world.run_ok(with_alternate("x5", "direct", "x6"));
     world.exchange("x6", "direct").bind("x6", "other", "q1");
     assert!(
         world.route("x5", "k").is_empty(),
         "the original key is used"
     );
 
-    world.done(with_alternate("x7", "direct", ""));
+    world.run_ok(with_alternate("x7", "direct", ""));
     assert!(
         world.route("x7", "q3").is_empty(),
         "the default exchange has no bindings to follow, as in RabbitMQ"
     );
-    world.check();
+    world.assert_consistent();
 }
 
 #[test]
 fn long_chains_of_alternates_and_bindings_work() {
-    let mut world = World::new();
+    let mut world = TableFixture::new();
     world.queue("end");
     for i in 0..300 {
-        world.done(with_alternate(
+        world.run_ok(with_alternate(
             &format!("a{i}"),
             "direct",
             &format!("a{}", i + 1),
@@ -370,10 +370,10 @@ fn long_chains_of_alternates_and_bindings_work() {
 }
 
 #[test]
-fn an_alternate_is_for_the_exchange_that_found_nothing_itself() {
-    let mut world = World::new();
+fn alternate_is_used_only_if_no_own_binding_matches() {
+    let mut world = TableFixture::new();
     world.queues(&["own", "other"]);
-    world.done(with_alternate("x", "direct", "amq.fanout"));
+    world.run_ok(with_alternate("x", "direct", "amq.fanout"));
     world
         .exchange("dead-end", "direct")
         .bind_exchange("x", "k", "dead-end")
@@ -386,9 +386,9 @@ fn an_alternate_is_for_the_exchange_that_found_nothing_itself() {
 }
 
 #[test]
-fn an_explanation_tells_every_step() {
-    let mut world = World::new();
-    world.done(with_alternate("x", "topic", "amq.fanout"));
+fn explanation_lists_every_step() {
+    let mut world = TableFixture::new();
+    world.run_ok(with_alternate("x", "topic", "amq.fanout"));
     world
         .queues(&["a", "b"])
         .bind("x", "a.*.c", "a")
@@ -405,7 +405,7 @@ fn an_explanation_tells_every_step() {
     };
     assert_eq!(
         (first.exchange.as_str(), first.kind, &first.via),
-        ("x", "topic", &Via::Publish)
+        ("x", "topic", &ReachedVia::Publish)
     );
     assert!(!first.bindings[0].matched);
     assert_eq!(
@@ -413,15 +413,15 @@ fn an_explanation_tells_every_step() {
         "the pattern's word 3 ('c') finds nothing that fits"
     );
     assert_eq!(first.alternate_outcome, Some("used: no binding matched"));
-    assert_eq!(second.via, Via::Alternate { of: "x".into() });
+    assert_eq!(second.via, ReachedVia::Alternate { of: "x".into() });
     assert_eq!(explanation.queues[0].1, "b");
 }
 
 #[test]
-fn a_binding_to_a_missing_end_is_refused() {
-    let mut world = World::new();
+fn bind_with_missing_source_or_destination_is_refused() {
+    let mut world = TableFixture::new();
     world.exchange("x", "direct").queue("q");
-    let text = |world: &mut World, binding| world.refused(Command::Bind(binding)).text;
+    let text = |world: &mut TableFixture, binding| world.run_refused(Command::Bind(binding)).text;
     assert_eq!(
         text(&mut world, binding("none", "", "q")),
         "no exchange 'none' in vhost '/'"
@@ -435,6 +435,6 @@ fn a_binding_to_a_missing_end_is_refused() {
         "no exchange 'none' in vhost '/'"
     );
     // Unbinding what is not there needs nothing to be there.
-    world.done(Command::Unbind(binding("none", "", "q")));
-    world.done(Command::Unbind(binding("x", "", "none")));
+    world.run_ok(Command::Unbind(binding("none", "", "q")));
+    world.run_ok(Command::Unbind(binding("x", "", "none")));
 }

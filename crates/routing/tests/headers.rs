@@ -8,10 +8,10 @@ use warren_model::Command;
 use warren_model::command::Binding;
 use warren_protocol::{OwnedTable, OwnedValue};
 use warren_routing::RouteError;
-use world::{World, args, binding, text};
+use world::{TableFixture, args, binding, text};
 
-fn world(bindings: &[(&str, Vec<u8>)]) -> World {
-    let mut world = World::new();
+fn world(bindings: &[(&str, Vec<u8>)]) -> TableFixture {
+    let mut world = TableFixture::new();
     world.exchange("h", "headers");
     for (queue, arguments) in bindings {
         world.queue(queue);
@@ -23,7 +23,7 @@ fn world(bindings: &[(&str, Vec<u8>)]) -> World {
 const ONE: OwnedValue = OwnedValue::I32(1);
 
 #[test]
-fn every_integer_width_is_one_class_and_other_types_are_not() {
+fn integer_header_matches_any_width_but_no_other_type() {
     let world = world(&[("q", args([("x-match", text("all")), ("n", ONE)]))]);
     let integers = [
         OwnedValue::I8(1),
@@ -63,7 +63,7 @@ fn every_integer_width_is_one_class_and_other_types_are_not() {
 }
 
 #[test]
-fn a_missing_x_match_means_all() {
+fn x_match_defaults_to_all() {
     let world = world(&[("q", args([("n", ONE), ("m", ONE)]))]);
     assert_eq!(
         world.route_headers("h", &args([("m", ONE), ("n", ONE), ("o", ONE)])),
@@ -73,7 +73,7 @@ fn a_missing_x_match_means_all() {
 }
 
 #[test]
-fn any_needs_one() {
+fn x_match_any_requires_one_match() {
     let world = world(&[(
         "q",
         args([
@@ -96,7 +96,7 @@ fn any_needs_one() {
 }
 
 #[test]
-fn x_keys_count_only_where_asked_for() {
+fn x_headers_are_compared_only_in_with_x_modes() {
     let arguments = |mode: &str| args([("x-match", text(mode)), ("x-k", ONE), ("a", ONE)]);
     let world = world(&[
         ("all", arguments("all")),
@@ -120,7 +120,7 @@ fn x_keys_count_only_where_asked_for() {
 }
 
 #[test]
-fn no_conditions_at_all_takes_everything_and_any_of_none_takes_nothing() {
+fn empty_conditions_match_with_all_but_not_with_any() {
     let world = world(&[
         ("all", Vec::new()),
         ("any", args([("x-match", text("any"))])),
@@ -134,7 +134,7 @@ fn no_conditions_at_all_takes_everything_and_any_of_none_takes_nothing() {
 }
 
 #[test]
-fn void_asks_for_presence() {
+fn void_argument_requires_only_presence() {
     let world = world(&[("q", args([("a", OwnedValue::Void)]))]);
     for value in [ONE, text("x"), OwnedValue::Void, OwnedValue::Bool(false)] {
         assert_eq!(world.route_headers("h", &args([("a", value)])), ["q"]);
@@ -167,18 +167,18 @@ fn every_type_compares_by_value() {
             OwnedValue::Array(vec![OwnedValue::Void]),
         ),
     ];
-    for (wanted, other) in pairs {
-        let world = world(&[("q", args([("a", wanted.clone())]))]);
+    for (expected, other) in pairs {
+        let world = world(&[("q", args([("a", expected.clone())]))]);
         assert_eq!(
-            world.route_headers("h", &args([("a", wanted.clone())])),
+            world.route_headers("h", &args([("a", expected.clone())])),
             ["q"],
-            "{wanted:?}"
+            "{expected:?}"
         );
         assert!(
             world
                 .route_headers("h", &args([("a", other.clone())]))
                 .is_empty(),
-            "{wanted:?} is not {other:?}"
+            "{expected:?} is not {other:?}"
         );
     }
     let world = world(&[("q", args([("a", OwnedValue::F32(1.5))]))]);
@@ -190,7 +190,7 @@ fn every_type_compares_by_value() {
 }
 
 #[test]
-fn criteria_are_kept_apart_and_go_with_their_binding() {
+fn unbind_removes_only_its_own_conditions() {
     let mut world = world(&[
         ("a", args([("k", text("a"))])),
         ("b", args([("k", text("b"))])),
@@ -202,7 +202,7 @@ fn criteria_are_kept_apart_and_go_with_their_binding() {
             [queue]
         );
     }
-    world.done(Command::Unbind(Binding {
+    world.run_ok(Command::Unbind(Binding {
         arguments: args([("k", text("a"))]),
         ..binding("h", "", "a")
     }));
@@ -217,14 +217,14 @@ fn criteria_are_kept_apart_and_go_with_their_binding() {
             [queue]
         );
     }
-    world.check();
+    world.assert_consistent();
 }
 
 #[test]
-fn bad_x_match_is_refused_and_recorded_nowhere() {
+fn invalid_x_match_is_refused_and_not_stored() {
     let mut world = world(&[("q", Vec::new())]);
     let mut refusal = |value: OwnedValue| {
-        let refused = world.refused(Command::Bind(Binding {
+        let refused = world.run_refused(Command::Bind(Binding {
             arguments: args([("x-match", value)]),
             ..binding("h", "", "q")
         }));
@@ -243,7 +243,7 @@ fn bad_x_match_is_refused_and_recorded_nowhere() {
 }
 
 #[test]
-fn malformed_properties_are_an_error_only_where_they_matter() {
+fn malformed_properties_fail_only_if_exchange_reads_them() {
     let mut world = world(&[("q", Vec::new())]);
     world.bind("amq.direct", "k", "q");
     let broken = [0x20, 0x00, 0, 0, 0, 9];

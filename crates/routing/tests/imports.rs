@@ -5,14 +5,14 @@
 mod world;
 
 use warren_model::command::{
-    ApplyTo, DeclareExchange, DeclareQueue, ParameterKey, PasswordHashing, Permission, Place,
-    Policy, TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
+    ApplyTo, DeclareExchange, DeclareQueue, ParameterKey, PasswordHashing, Permission, Policy,
+    QueueLocation, TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
 };
 use warren_model::{
-    Command, Definition, Incarnation, NodeId, Outcome, QueueId, Refusal, SessionId, ShardId,
+    Command, CommandOutcome, Definition, Incarnation, NodeId, QueueId, Refusal, SessionId, ShardId,
 };
-use warren_routing::{Applied, Effect};
-use world::{ME, World, args, binding, exchange, exchange_binding, queue, text};
+use warren_routing::{ApplyOutput, ImportEffect};
+use world::{ME, TableFixture, args, binding, exchange, exchange_binding, queue, text};
 
 fn import(definitions: &[Definition]) -> Command {
     Command::Import {
@@ -149,37 +149,37 @@ fn bad() -> Definition {
 
 type State = (Vec<(Vec<u8>, Vec<u8>)>, [u8; 32]);
 
-fn state(world: &World) -> State {
+fn state(world: &TableFixture) -> State {
     (world.table.records().collect(), world.table.digest())
 }
 
 #[test]
-fn what_is_refused_leaves_nothing_of_the_whole() {
+fn refused_import_is_rolled_back_completely() {
     // In an empty cluster, and where everything is there in another version or as it is.
     for before in [None, Some("old"), Some("newer")] {
-        let mut world = World::new();
+        let mut world = TableFixture::new();
         if let Some(version) = before {
-            world.done(import(&all(version)));
-            world.check();
+            world.run_ok(import(&all(version)));
+            world.assert_consistent();
         }
         let untouched = state(&world);
         let whole = all("newer");
         for cut in 0..=whole.len() {
             let part = [&whole[..cut], &[bad()]].concat();
-            let Refusal { code, text } = world.refused(import(&part));
+            let Refusal { code, text } = world.run_refused(import(&part));
             assert_eq!(code, 404);
             assert_eq!(
                 text,
                 "the binding from 'none' to 'q' in vhost '/' would be refused: no exchange 'none' in vhost '/'"
             );
             assert_eq!(state(&world), untouched, "{cut} of {before:?}");
-            world.check();
+            world.assert_consistent();
         }
-        world.done(import(&whole));
-        world.check();
+        world.run_ok(import(&whole));
+        world.assert_consistent();
         assert_eq!(world.route("x", "a.b"), ["q"]);
         let done = state(&world);
-        world.done(import(&whole));
+        world.run_ok(import(&whole));
         assert_eq!(state(&world), done, "once more");
         assert!(world.events.is_empty());
     }
@@ -187,24 +187,24 @@ fn what_is_refused_leaves_nothing_of_the_whole() {
 
 /// Taking back an import's only binding of an exchange must not take the exchange along.
 #[test]
-fn an_auto_delete_exchange_outlives_an_import_that_fails() {
-    let mut world = World::new();
+fn auto_delete_exchange_survives_failed_import() {
+    let mut world = TableFixture::new();
     world.queue("q");
-    world.done(Command::DeclareExchange(auto_delete("x")));
+    world.run_ok(Command::DeclareExchange(auto_delete("x")));
     let before = state(&world);
-    world.refused(import(&[
+    world.run_refused(import(&[
         Definition::Binding(binding("x", "k", "q")),
         bad(),
     ]));
     assert_eq!(state(&world), before);
-    world.done(import(&[Definition::Binding(binding("x", "k", "q"))]));
+    world.run_ok(import(&[Definition::Binding(binding("x", "k", "q"))]));
     assert_eq!(world.route("x", "k"), ["q"]);
 }
 
 #[test]
-fn an_import_does_what_its_commands_do() {
-    let (mut one, mut other) = (World::new(), World::new());
-    one.done(import(&all("v")));
+fn import_is_equivalent_to_single_commands() {
+    let (mut one, mut other) = (TableFixture::new(), TableFixture::new());
+    one.run_ok(import(&all("v")));
     for definition in all("v") {
         let command = match definition {
             Definition::Vhost { name } => Command::PutVhost { name },
@@ -239,18 +239,18 @@ fn an_import_does_what_its_commands_do() {
         };
         other.run(command);
     }
-    let known = |world: &World| -> Vec<Vec<u8>> {
+    let record_keys = |world: &TableFixture| -> Vec<Vec<u8>> {
         // A queue's value has its id, which is another one.
         world.table.records().map(|(key, _)| key).collect()
     };
-    assert_eq!(known(&one), known(&other));
+    assert_eq!(record_keys(&one), record_keys(&other));
     assert_eq!(one.route("x", "a"), other.route("x", "a"));
     assert_eq!(one.table.binding_count(), other.table.binding_count());
 }
 
 #[test]
-fn ids_are_given_once_in_an_entry() {
-    let mut world = World::new();
+fn queue_ids_are_unique_within_entry() {
+    let mut world = TableFixture::new();
     let declare = |name: &str| Command::DeclareQueue(queue(name));
     let many = |names: &[&str]| {
         let queues = names.iter().map(|name| Definition::Queue(queue(name)));
@@ -258,7 +258,7 @@ fn ids_are_given_once_in_an_entry() {
             definitions: queues.collect(),
         }
     };
-    let (index, mut applied) = (world.table.index() + 1, Applied::default());
+    let (index, mut applied) = (world.table.index() + 1, ApplyOutput::default());
     let commands = [
         declare("a"),
         many(&["b", "c", "d"]),
@@ -282,8 +282,8 @@ fn ids_are_given_once_in_an_entry() {
 }
 
 #[test]
-fn imports_that_do_not_fit_in_an_entry_are_asked_for_again() {
-    let mut world = World::new();
+fn import_exceeding_entry_ids_returns_retry() {
+    let mut world = TableFixture::new();
     let many = |prefix: &str| Command::Import {
         definitions: (0..40_000)
             .map(|number| Definition::Queue(queue(&format!("{prefix}{number}"))))
@@ -291,8 +291,10 @@ fn imports_that_do_not_fit_in_an_entry_are_asked_for_again() {
     };
     let index = world.table.index() + 1;
     let commands = [many("a"), many("b"), Command::DeclareQueue(queue("last"))];
-    let outcomes = world.table.apply(index, &commands, &mut Applied::default());
-    assert_eq!(outcomes[..2], [Outcome::Done, Outcome::Retry]);
+    let outcomes = world
+        .table
+        .apply(index, &commands, &mut ApplyOutput::default());
+    assert_eq!(outcomes[..2], [CommandOutcome::Done, CommandOutcome::Retry]);
     assert_eq!(world.table.queue_count(), 40_001);
     let mut ids: Vec<QueueId> = world.table.queues("/").map(|queue| queue.id).collect();
     ids.sort_unstable();
@@ -301,25 +303,25 @@ fn imports_that_do_not_fit_in_an_entry_are_asked_for_again() {
 }
 
 #[test]
-fn a_place_that_is_gone_is_chosen_anew() {
-    let mut world = World::new();
+fn import_at_unavailable_location_returns_retry() {
+    let mut world = TableFixture::new();
     let before = state(&world);
     let lost = Definition::Queue(DeclareQueue {
         durable: false,
-        place: Place::Node(NodeId(9), Incarnation(1)),
+        location: QueueLocation::Node(NodeId(9), Incarnation(1)),
         ..queue("q")
     });
     let outcome = world.run(import(&[Definition::Queue(queue("first")), lost]));
-    assert_eq!(outcome, Outcome::Retry);
+    assert_eq!(outcome, CommandOutcome::Retry);
     assert_eq!(state(&world), before);
     assert!(world.events.is_empty());
 }
 
 #[test]
-fn limits_and_default_types_hold_within_an_import() {
-    let mut world = World::new();
+fn limits_and_default_type_apply_within_import() {
+    let mut world = TableFixture::new();
     let two = [Definition::Queue(queue("a")), Definition::Queue(queue("b"))];
-    let refusal = world.refused(import(&[&[queues_max(Some(1))], &two[..]].concat()));
+    let refusal = world.run_refused(import(&[&[queues_max(Some(1))], &two[..]].concat()));
     assert!(
         refusal
             .text
@@ -334,50 +336,52 @@ fn limits_and_default_types_hold_within_an_import() {
             ..VhostDetails::default()
         },
     };
-    world.done(import(
+    world.run_ok(import(
         &[&[quorum], &two[..], &[queues_max(Some(1))]].concat(),
     ));
-    let known = world.table.queue("/", "a").unwrap();
-    assert_eq!(known.arguments, args([("x-queue-type", text("quorum"))]));
+    let imported = world.table.queue("/", "a").unwrap();
+    assert_eq!(imported.arguments, args([("x-queue-type", text("quorum"))]));
     let locked = Definition::Queue(DeclareQueue {
         exclusive: true,
         session: SessionId { number: 9, ..ME },
-        place: Place::Shard(ShardId(0)),
+        location: QueueLocation::Shard(ShardId(0)),
         ..queue("a")
     });
-    assert_eq!(world.refused(import(&[locked])).code, 405);
+    assert_eq!(world.run_refused(import(&[locked])).code, 405);
 }
 
 #[test]
-fn what_an_import_would_do_is_known_before() {
-    let mut world = World::new();
-    let effects = |world: &World, version: &str| -> Vec<Effect> {
+fn import_effect_predicts_result() {
+    let mut world = TableFixture::new();
+    let effects = |world: &TableFixture, version: &str| -> Vec<ImportEffect> {
         let all = all(version);
-        all.iter().map(|one| world.table.effect(one)).collect()
+        all.iter()
+            .map(|one| world.table.import_effect(one))
+            .collect()
     };
     let new = effects(&world, "v");
     assert!(
         new.iter().enumerate().all(|(at, effect)| match at {
-            1 => *effect == Effect::Changes,
-            _ => *effect == Effect::Creates,
+            1 => *effect == ImportEffect::Update,
+            _ => *effect == ImportEffect::Create,
         }),
         "{new:?}"
     );
-    world.done(import(&all("v")));
+    world.run_ok(import(&all("v")));
     let same = effects(&world, "v");
     assert!(
-        same.iter().all(|effect| *effect == Effect::Nothing),
+        same.iter().all(|effect| *effect == ImportEffect::Unchanged),
         "{same:?}"
     );
     let other = effects(&world, "other");
-    let changed = other.iter().filter(|e| **e == Effect::Changes).count();
+    let changed = other.iter().filter(|e| **e == ImportEffect::Update).count();
     assert_eq!(
         (changed, other[0], other[7]),
-        (9, Effect::Nothing, Effect::Nothing)
+        (9, ImportEffect::Unchanged, ImportEffect::Unchanged)
     );
     assert_eq!(
-        world.table.effect(&queues_max(None)),
-        Effect::Changes,
+        world.table.import_effect(&queues_max(None)),
+        ImportEffect::Update,
         "a limit that goes"
     );
 }

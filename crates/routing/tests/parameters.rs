@@ -7,7 +7,7 @@ mod world;
 use warren_model::Command;
 use warren_model::command::ParameterKey;
 use warren_routing::Table;
-use world::World;
+use world::TableFixture;
 
 fn key(vhost: &str, component: &str, name: &str) -> ParameterKey {
     ParameterKey {
@@ -25,15 +25,15 @@ fn put(parameter: ParameterKey, value: &str) -> Command {
 }
 
 #[test]
-fn parameters_are_kept_by_vhost_component_and_name() {
-    let mut world = World::new();
-    world.done(Command::PutVhost { name: "v".into() });
+fn parameters_are_keyed_by_vhost_component_and_name() {
+    let mut world = TableFixture::new();
+    world.run_ok(Command::PutVhost { name: "v".into() });
     let empty = world.table.digest();
     for parameter in [key("v", "b", "n"), key("v", "a", "n"), key("/", "a", "n")] {
-        world.done(put(parameter, "1"));
+        world.run_ok(put(parameter, "1"));
     }
-    world.done(put(key("v", "a", "n"), "{}"));
-    world.done(put(key("v", "a", "n"), "{}"));
+    world.run_ok(put(key("v", "a", "n"), "{}"));
+    world.run_ok(put(key("v", "a", "n"), "{}"));
     let table = &world.table;
     let all: Vec<_> = table.parameters("v").collect();
     assert_eq!(
@@ -46,10 +46,10 @@ fn parameters_are_kept_by_vhost_component_and_name() {
     assert_eq!(restored.parameters("v").collect::<Vec<_>>(), all);
     assert_eq!(restored.digest(), table.digest());
 
-    assert_eq!(world.refused(put(key("none", "a", "n"), "1")).code, 530);
-    world.done(Command::DeleteParameter(key("/", "a", "n")));
-    world.done(Command::DeleteParameter(key("/", "a", "n")));
-    world.done(Command::DeleteVhost { name: "v".into() });
-    world.done(Command::PutVhost { name: "v".into() });
+    assert_eq!(world.run_refused(put(key("none", "a", "n"), "1")).code, 530);
+    world.run_ok(Command::DeleteParameter(key("/", "a", "n")));
+    world.run_ok(Command::DeleteParameter(key("/", "a", "n")));
+    world.run_ok(Command::DeleteVhost { name: "v".into() });
+    world.run_ok(Command::PutVhost { name: "v".into() });
     assert_eq!(world.table.digest(), empty);
 }

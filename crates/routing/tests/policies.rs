@@ -5,10 +5,10 @@ mod world;
 
 use warren_model::command::{ApplyTo, DeclareQueue, Policy};
 use warren_model::rules::Overflow;
-use warren_model::{Command, Level, Rules, ShardId};
+use warren_model::{Command, FeatureLevel, QueueSettings, ShardId};
 use warren_protocol::{OwnedValue, Table as FieldTable};
-use warren_routing::{Applied, Event, RuleSource, Table};
-use world::{World, args, delete_exchange, text};
+use warren_routing::{ApplyOutput, SettingSource, Table, TableEvent};
+use world::{TableFixture, args, delete_exchange, text};
 
 fn policy(name: &str, pattern: &str, priority: i64, definition: Vec<u8>) -> Policy {
     Policy {
@@ -35,19 +35,19 @@ fn delete(name: &str, operator: bool) -> Command {
     }
 }
 
-fn restored(world: &World) -> Table {
+fn restored(world: &TableFixture) -> Table {
     Table::restore(world.table.records(), world.table.index()).unwrap()
 }
 
 #[test]
-fn an_alternate_exchange_by_policy_follows_at_once() {
-    let mut w = World::new();
+fn policy_alternate_exchange_takes_effect_immediately() {
+    let mut w = TableFixture::new();
     w.exchange("x", "direct")
         .exchange("lost", "fanout")
         .queue("q");
     w.bind("lost", "", "q");
     assert!(w.route("x", "k").is_empty());
-    w.done(alternate("p", "^x", 0, "lost"));
+    w.run_ok(alternate("p", "^x", 0, "lost"));
     assert_eq!(w.route("x", "k"), ["q"]);
     w.exchange("x2", "direct");
     assert_eq!(
@@ -60,69 +60,69 @@ fn an_alternate_exchange_by_policy_follows_at_once() {
         "its name does not match"
     );
 
-    w.done(alternate("p", "^y", 0, "lost"));
+    w.run_ok(alternate("p", "^y", 0, "lost"));
     assert!(w.route("x", "k").is_empty(), "another pattern");
-    w.done(alternate("p", "^x", 0, "missing"));
+    w.run_ok(alternate("p", "^x", 0, "missing"));
     assert!(w.route("x", "k").is_empty(), "passed over");
     w.exchange("missing", "fanout").bind("missing", "", "q");
     assert_eq!(w.route("x", "k"), ["q"], "as soon as it exists");
-    w.done(delete("p", false));
+    w.run_ok(delete("p", false));
     assert!(w.route("x", "k").is_empty());
-    w.done(delete("p", false));
-    w.check();
+    w.run_ok(delete("p", false));
+    w.assert_consistent();
 }
 
 #[test]
-fn the_definition_goes_before_policies() {
-    let mut w = World::new();
+fn alternate_argument_overrides_policy() {
+    let mut w = TableFixture::new();
     w.exchange("a", "fanout")
         .exchange("b", "fanout")
         .queues(&["qa", "qb"]);
     w.bind("a", "", "qa").bind("b", "", "qb");
     let mut own = world::exchange("x", "direct");
     own.arguments = args([("alternate-exchange", text("a"))]);
-    w.done(Command::DeclareExchange(own));
-    w.done(alternate("p", ".*", 9, "b"));
+    w.run_ok(Command::DeclareExchange(own));
+    w.run_ok(alternate("p", ".*", 9, "b"));
     assert_eq!(w.route("x", "k"), ["qa"]);
-    w.done(delete_exchange("x"));
+    w.run_ok(delete_exchange("x"));
     w.exchange("x", "direct");
     assert_eq!(w.route("x", "k"), ["qb"]);
 }
 
 #[test]
-fn the_greatest_priority_applies_whole_and_then_the_first_name() {
-    let mut w = World::new();
+fn policy_is_selected_by_priority_then_name() {
+    let mut w = TableFixture::new();
     let number = |key| args([(key, OwnedValue::I64(1))]);
-    w.done(Command::PutPolicy(policy("c", "q", 1, number("expires"))));
-    w.done(Command::PutPolicy(policy(
+    w.run_ok(Command::PutPolicy(policy("c", "q", 1, number("expires"))));
+    w.run_ok(Command::PutPolicy(policy(
         "b",
         "q",
         1,
         number("max-length"),
     )));
-    w.done(Command::PutPolicy(policy(
+    w.run_ok(Command::PutPolicy(policy(
         "a",
         "q",
         0,
         number("message-ttl"),
     )));
-    let of = |w: &World, queue: &str| {
+    let of = |w: &TableFixture, queue: &str| {
         let found = w.table.policy_of_queue("/", queue, "classic");
         (found.policy.map(str::to_owned), found.definition)
     };
     assert_eq!(of(&w, "q"), (Some("b".into()), number("max-length")));
     assert_eq!(of(&w, "other"), (None, vec![]));
-    w.done(delete("b", false));
+    w.run_ok(delete("b", false));
     assert_eq!(of(&w, "q").0.as_deref(), Some("c"));
-    w.done(delete("c", false));
+    w.run_ok(delete("c", false));
     assert_eq!(of(&w, "q").0.as_deref(), Some("a"));
 }
 
 #[test]
-fn a_policy_applies_to_what_it_says() {
-    let mut w = World::new();
-    let applies = |w: &mut World, apply_to| {
-        w.done(Command::PutPolicy(Policy {
+fn policy_respects_apply_to() {
+    let mut w = TableFixture::new();
+    let applies = |w: &mut TableFixture, apply_to| {
+        w.run_ok(Command::PutPolicy(Policy {
             apply_to,
             ..policy("p", ".*", 0, args([("alternate-exchange", text("a"))]))
         }));
@@ -148,10 +148,10 @@ fn a_policy_applies_to_what_it_says() {
 }
 
 #[test]
-fn operators_bound_what_policies_set() {
-    let mut w = World::new();
+fn operator_policy_limits_policy_values() {
+    let mut w = TableFixture::new();
     let i = OwnedValue::I64;
-    w.done(Command::PutPolicy(policy(
+    w.run_ok(Command::PutPolicy(policy(
         "p",
         ".*",
         0,
@@ -165,7 +165,7 @@ fn operators_bound_what_policies_set() {
             ("dead-letter-exchange", text("d")),
         ]),
     )));
-    w.done(Command::PutPolicy(Policy {
+    w.run_ok(Command::PutPolicy(Policy {
         operator: true,
         ..policy(
             "o",
@@ -203,10 +203,10 @@ fn operators_bound_what_policies_set() {
 
 /// How many replicas the shard of all these queues gets.
 #[test]
-fn replicas_by_policy_follow_at_once() {
-    let mut w = World::new();
-    let size = |w: &World| {
-        w.check();
+fn policy_group_size_takes_effect_immediately() {
+    let mut w = TableFixture::new();
+    let size = |w: &TableFixture| {
+        w.assert_consistent();
         w.table.group_size(ShardId(0))
     };
     let sized = |name: &str, pattern: &str, priority, size| {
@@ -221,9 +221,9 @@ fn replicas_by_policy_follow_at_once() {
     };
     w.run(declare("q1", "quorum"));
     w.run(declare("c1", "classic"));
-    w.done(sized("p", "^c", 0, 9));
+    w.run_ok(sized("p", "^c", 0, 9));
     assert_eq!(size(&w), 0, "it is for quorum queues, as in RabbitMQ");
-    w.done(sized("p", "^q", 0, 5));
+    w.run_ok(sized("p", "^q", 0, 5));
     assert_eq!(size(&w), 5);
     w.run(declare("q2", "quorum"));
     w.run(world::delete_queue("q1"));
@@ -238,21 +238,21 @@ fn replicas_by_policy_follow_at_once() {
     assert_eq!(size(&w), 7, "the argument is more");
     w.run(world::delete_queue("q3"));
     let other = args([("max-length", OwnedValue::I64(1))]);
-    w.done(Command::PutPolicy(policy("o", "2$", 1, other.clone())));
+    w.run_ok(Command::PutPolicy(policy("o", "2$", 1, other.clone())));
     assert_eq!(size(&w), 0, "another policy applies instead");
-    w.done(delete("o", false));
+    w.run_ok(delete("o", false));
     assert_eq!(size(&w), 5);
-    w.done(Command::PutPolicy(policy("p", "^q", 0, other)));
+    w.run_ok(Command::PutPolicy(policy("p", "^q", 0, other)));
     assert_eq!(size(&w), 0);
 }
 
 #[test]
-fn policies_survive_as_records_and_go_with_their_virtual_host() {
-    let mut w = World::new();
+fn policies_are_persisted_and_deleted_with_vhost() {
+    let mut w = TableFixture::new();
     let empty = w.table.digest();
-    w.done(Command::PutVhost { name: "v".into() });
+    w.run_ok(Command::PutVhost { name: "v".into() });
     for operator in [false, true] {
-        w.done(Command::PutPolicy(Policy {
+        w.run_ok(Command::PutPolicy(Policy {
             vhost: "v".into(),
             operator,
             priority: -5,
@@ -260,7 +260,7 @@ fn policies_survive_as_records_and_go_with_their_virtual_host() {
             ..policy("p", "^amq", 0, args([("alternate-exchange", text("a"))]))
         }));
     }
-    w.done(Command::PutGlobalParameter {
+    w.run_ok(Command::PutGlobalParameter {
         name: "g".into(),
         value: "{\"a\":1}".into(),
     });
@@ -272,17 +272,17 @@ fn policies_survive_as_records_and_go_with_their_virtual_host() {
         again.global_parameters().collect::<Vec<_>>(),
         [("g", "{\"a\":1}")]
     );
-    w.check();
-    w.done(Command::DeleteVhost { name: "v".into() });
-    w.done(Command::DeleteGlobalParameter { name: "g".into() });
+    w.assert_consistent();
+    w.run_ok(Command::DeleteVhost { name: "v".into() });
+    w.run_ok(Command::DeleteGlobalParameter { name: "g".into() });
     assert_eq!(w.table.digest(), empty, "nothing is left");
-    w.check();
+    w.assert_consistent();
 }
 
 #[test]
-fn topic_permissions_are_records_that_go_with_their_user_and_virtual_host() {
+fn topic_permissions_are_persisted_and_deleted_with_user_or_vhost() {
     use warren_model::command::{PasswordHashing, TopicPermission, User};
-    let mut w = World::new();
+    let mut w = TableFixture::new();
     let user = |name: &str| {
         Command::PutUser(User {
             name: name.into(),
@@ -305,70 +305,70 @@ fn topic_permissions_are_records_that_go_with_their_user_and_virtual_host() {
         vhost: "/".into(),
         exchange: exchange.map(str::to_owned),
     };
-    assert_eq!(w.refused(permission("u", "/", "x")).code, 404);
-    w.done(user("u"));
-    w.done(user("o"));
-    assert_eq!(w.refused(permission("u", "none", "x")).code, 530);
+    assert_eq!(w.run_refused(permission("u", "/", "x")).code, 404);
+    w.run_ok(user("u"));
+    w.run_ok(user("o"));
+    assert_eq!(w.run_refused(permission("u", "none", "x")).code, 530);
     let empty = w.table.digest();
-    w.done(Command::PutVhost { name: "v".into() });
+    w.run_ok(Command::PutVhost { name: "v".into() });
     for (user, vhost, exchange) in [
         ("u", "/", "x"),
         ("u", "/", "y"),
         ("u", "v", "x"),
         ("o", "/", "x"),
     ] {
-        w.done(permission(user, vhost, exchange));
+        w.run_ok(permission(user, vhost, exchange));
     }
     let again = restored(&w);
     assert_eq!(again.digest(), w.table.digest());
     assert_eq!(again.topic_permissions().count(), 4);
-    w.check();
-    w.done(clear(Some("y")));
+    w.assert_consistent();
+    w.run_ok(clear(Some("y")));
     assert!(w.table.topic_permission("u", "/", "y").is_none());
     assert_eq!(w.table.topic_permission("u", "/", "x").unwrap().write, "w");
-    w.done(clear(None));
+    w.run_ok(clear(None));
     assert_eq!(w.table.topic_permissions().count(), 2);
-    w.done(Command::DeleteVhost { name: "v".into() });
+    w.run_ok(Command::DeleteVhost { name: "v".into() });
     assert_eq!(w.table.topic_permissions().count(), 1);
-    w.done(Command::DeleteUser { name: "o".into() });
-    w.done(user("o"));
+    w.run_ok(Command::DeleteUser { name: "o".into() });
+    w.run_ok(user("o"));
     assert_eq!(w.table.digest(), empty, "nothing is left");
-    w.check();
+    w.assert_consistent();
 }
 
 /// A restored table routes by its policies, too.
 #[test]
-fn a_restored_table_routes_alike() {
-    let mut w = World::new();
+fn restored_table_routes_by_policy() {
+    let mut w = TableFixture::new();
     w.exchange("x", "direct")
         .exchange("lost", "fanout")
         .queue("q");
     w.bind("lost", "", "q")
-        .done(alternate("p", "^x$", 0, "lost"));
-    let mut again = World {
+        .run_ok(alternate("p", "^x$", 0, "lost"));
+    let mut again = TableFixture {
         table: restored(&w),
         ..w
     };
     assert_eq!(again.route("x", "k"), ["q"]);
-    again.done(delete("p", false));
+    again.run_ok(delete("p", false));
     assert!(again.route("x", "k").is_empty());
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_and_changes_nothing() {
-    let mut w = World::new();
+fn invalid_or_repeated_policy_changes_nothing() {
+    let mut w = TableFixture::new();
     let before = w.table.digest();
-    let refused = w.refused(alternate("p", "(", 0, "a"));
+    let refused = w.run_refused(alternate("p", "(", 0, "a"));
     assert!(refused.text.contains("regular expression"), "{refused:?}");
     let elsewhere = Policy {
         vhost: "none".into(),
         ..policy("p", ".*", 0, vec![])
     };
-    assert_eq!(w.refused(Command::PutPolicy(elsewhere)).code, 530);
+    assert_eq!(w.run_refused(Command::PutPolicy(elsewhere)).code, 530);
     assert_eq!(w.table.digest(), before);
     // The same again is no change.
-    w.done(alternate("p", ".*", 0, "a"));
-    let mut applied = Applied::default();
+    w.run_ok(alternate("p", ".*", 0, "a"));
+    let mut applied = ApplyOutput::default();
     let index = w.table.index() + 1;
     w.table
         .apply(index, &[alternate("p", ".*", 0, "a")], &mut applied);
@@ -376,14 +376,14 @@ fn what_makes_no_sense_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_policy_passes_over_queues_whose_type_lacks_one_of_its_keys() {
-    let mut w = World::new();
+fn policy_with_unsupported_key_skips_queue() {
+    let mut w = TableFixture::new();
     let keys = ["max-length", "target-group-size", "max-age", "ha-params"];
     for (priority, key) in (0..).zip(keys) {
         let definition = args([(key, OwnedValue::I64(5)), ("expires", OwnedValue::I64(9))]);
-        w.done(Command::PutPolicy(policy(key, "", priority, definition)));
+        w.run_ok(Command::PutPolicy(policy(key, "", priority, definition)));
     }
-    w.done(Command::PutPolicy(Policy {
+    w.run_ok(Command::PutPolicy(Policy {
         operator: true,
         ..policy("o", "", 0, args([("delivery-limit", OwnedValue::I64(1))]))
     }));
@@ -391,7 +391,7 @@ fn a_policy_passes_over_queues_whose_type_lacks_one_of_its_keys() {
         arguments: args([("x-queue-type", text("quorum"))]),
         ..world::queue("q")
     }));
-    let applying = |w: &World, kind| {
+    let applying = |w: &TableFixture, kind| {
         let found = w.table.policy_of_queue("/", "q", kind);
         let names = found.policy.into_iter().chain(found.operator_policy);
         names.map(str::to_owned).collect::<Vec<_>>()
@@ -403,43 +403,45 @@ fn a_policy_passes_over_queues_whose_type_lacks_one_of_its_keys() {
     );
     assert_eq!(w.table.group_size(ShardId(0)), 0);
 
-    w.done(Command::RaiseLevel {
-        level: Level::KEYS_BY_TYPE.0,
+    w.run_ok(Command::RaiseLevel {
+        level: FeatureLevel::KEYS_BY_TYPE.0,
     });
     assert_eq!(applying(&w, "quorum"), ["target-group-size", "o"]);
     assert_eq!(w.table.group_size(ShardId(0)), 5);
     assert_eq!(restored(&w).group_size(ShardId(0)), 5);
     assert_eq!(applying(&w, "classic"), ["ha-params"]);
-    w.done(delete("ha-params", false));
+    w.run_ok(delete("ha-params", false));
     assert_eq!(applying(&w, "classic"), ["max-length"]);
     let of_exchange = w.table.policy_of_exchange("/", "amq.topic");
     assert_eq!(of_exchange.policy, Some("max-age"));
 }
 
 /// A world at the level of rules, with the queue `q`.
-fn ruled(arguments: Vec<u8>) -> World {
-    let mut w = World::new();
+fn world_with_settings(arguments: Vec<u8>) -> TableFixture {
+    let mut w = TableFixture::new();
     w.run(Command::DeclareQueue(DeclareQueue {
         arguments,
         ..world::queue("q")
     }));
     assert_eq!(
-        rules(&w),
-        Rules::default(),
+        queue_settings(&w),
+        QueueSettings::default(),
         "not all nodes can obey them yet"
     );
-    w.done(Command::RaiseLevel { level: 3 });
+    w.run_ok(Command::RaiseLevel { level: 3 });
     w
 }
 
-fn rules(world: &World) -> Rules {
-    world.table.rules(&world.table.queue("/", "q").unwrap())
+fn queue_settings(world: &TableFixture) -> QueueSettings {
+    world
+        .table
+        .queue_settings(&world.table.queue("/", "q").unwrap())
 }
 
 #[test]
-fn the_lowest_limit_is_the_rule_and_its_source_is_known() {
+fn lowest_limit_wins_and_source_is_reported() {
     let number = OwnedValue::I32;
-    let mut w = ruled(args([
+    let mut w = world_with_settings(args([
         ("x-message-ttl", number(5)),
         ("x-max-length", number(50)),
     ]));
@@ -448,19 +450,19 @@ fn the_lowest_limit_is_the_rule_and_its_source_is_known() {
         ("max-length", number(40)),
         ("expires", number(700)),
     ]);
-    w.done(Command::PutPolicy(policy("p", "q", 0, own)));
+    w.run_ok(Command::PutPolicy(policy("p", "q", 0, own)));
     let bound = policy("o", "q", 0, args([("expires", number(600))]));
-    w.done(Command::PutPolicy(Policy {
+    w.run_ok(Command::PutPolicy(Policy {
         operator: true,
         ..bound
     }));
-    assert_eq!(w.events, [Event::RulesChanged]);
-    let merged = rules(&w);
+    assert_eq!(w.events, [TableEvent::QueueSettingsChanged]);
+    let merged = queue_settings(&w);
     assert_eq!(
         [merged.message_ttl_ms, merged.length_max, merged.expires_ms],
         [5, 40, 600].map(Some)
     );
-    let sources = w.table.rule_sources(&w.table.queue("/", "q").unwrap());
+    let sources = w.table.setting_sources(&w.table.queue("/", "q").unwrap());
     let sources: Vec<_> = sources
         .iter()
         .map(|(key, _, source)| (*key, *source))
@@ -468,29 +470,29 @@ fn the_lowest_limit_is_the_rule_and_its_source_is_known() {
     assert_eq!(
         sources,
         [
-            ("message-ttl", RuleSource::Argument),
-            ("expires", RuleSource::OperatorPolicy),
-            ("max-length", RuleSource::Policy)
+            ("message-ttl", SettingSource::Argument),
+            ("expires", SettingSource::OperatorPolicy),
+            ("max-length", SettingSource::Policy)
         ]
     );
-    w.done(delete("p", false));
-    assert_eq!(w.events, [Event::RulesChanged]);
-    assert_eq!(rules(&w).length_max, Some(50));
+    w.run_ok(delete("p", false));
+    assert_eq!(w.events, [TableEvent::QueueSettingsChanged]);
+    assert_eq!(queue_settings(&w).length_max, Some(50));
 }
 
 #[test]
-fn overflow_and_delivery_limit_follow_the_queues_type() {
+fn overflow_and_delivery_limit_depend_on_queue_type() {
     for (kind, overflow, delivery_limit) in [
         ("classic", Overflow::DropHead, None),
         ("quorum", Overflow::RejectPublish, Some(20)),
     ] {
-        let mut w = ruled(args([
+        let mut w = world_with_settings(args([
             ("x-queue-type", text(kind)),
             ("x-overflow", text("drop-head")),
         ]));
         let rejecting = args([("overflow", text("reject-publish"))]);
-        w.done(Command::PutPolicy(policy("p", "q", 0, rejecting)));
-        let merged = rules(&w);
+        w.run_ok(Command::PutPolicy(policy("p", "q", 0, rejecting)));
+        let merged = queue_settings(&w);
         assert_eq!(
             (merged.overflow, merged.delivery_limit),
             (overflow, delivery_limit)
@@ -499,30 +501,34 @@ fn overflow_and_delivery_limit_follow_the_queues_type() {
 }
 
 #[test]
-fn patterns_are_read_as_the_oldest_node_reads_them() {
-    let mut w = World::new();
-    w.done(Command::RaiseLevel { level: 3 });
+fn pattern_syntax_follows_feature_level() {
+    let mut w = TableFixture::new();
+    w.run_ok(Command::RaiseLevel { level: 3 });
     w.exchange("grüße", "direct")
         .exchange("lost", "fanout")
         .queue("q");
     w.bind("lost", "", "q");
     let quoted = || alternate("quoted", r"^\Qa.b\E$", 0, "lost");
-    assert!(w.refused(quoted()).text.contains("a newer release"));
-    w.done(alternate("words", r"^\w+$", 0, "lost"));
-    for (level, routed) in [(3, 1), (Level::PCRE_PATTERNS.0, 0)] {
-        w.done(Command::RaiseLevel { level });
+    assert!(w.run_refused(quoted()).text.contains("a newer release"));
+    w.run_ok(alternate("words", r"^\w+$", 0, "lost"));
+    for (level, routed) in [(3, 1), (FeatureLevel::PCRE_PATTERNS.0, 0)] {
+        w.run_ok(Command::RaiseLevel { level });
         assert_eq!(w.route("grüße", "k").len(), routed);
         w.table = restored(&w);
         assert_eq!(w.route("grüße", "k").len(), routed, "after a restart");
     }
-    w.done(quoted());
+    w.run_ok(quoted());
     w.table = restored(&w);
 }
 
 #[test]
-fn delayed_retry_without_a_minimum_pauses_for_a_second_or_its_maximum() {
+fn retry_delay_defaults_to_one_second_capped_by_maximum() {
     let kind = || ("x-delayed-retry-type", OwnedValue::from("all"));
-    let pauses = |arguments| rules(&ruled(arguments)).retry.map(|r| [r.min_ms, r.max_ms]);
+    let pauses = |arguments| {
+        queue_settings(&world_with_settings(arguments))
+            .retry
+            .map(|r| [r.min_ms, r.max_ms])
+    };
     assert_eq!(pauses(args([kind()])), Some([1000, 1000]));
     for (max, expected) in [(300, [300, 300]), (9000, [1000, 9000])] {
         let max = ("x-delayed-retry-max", OwnedValue::I32(max));
@@ -531,16 +537,21 @@ fn delayed_retry_without_a_minimum_pauses_for_a_second_or_its_maximum() {
 }
 
 #[test]
-fn a_lazy_queue_and_limits_on_memory_are_rules() {
-    let memory = |w: &World| [rules(w).memory_length_max, rules(w).memory_bytes_max];
-    let mode = |mode: &str| ruled(args([("x-queue-mode", OwnedValue::from(mode))]));
+fn lazy_mode_and_memory_limits_become_settings() {
+    let memory = |w: &TableFixture| {
+        [
+            queue_settings(w).memory_length_max,
+            queue_settings(w).memory_bytes_max,
+        ]
+    };
+    let mode = |mode: &str| world_with_settings(args([("x-queue-mode", OwnedValue::from(mode))]));
     assert_eq!(memory(&mode("lazy")), [Some(0), None]);
     assert_eq!(memory(&mode("default")), [None, None]);
-    let mut w = ruled(args([
+    let mut w = world_with_settings(args([
         ("x-queue-type", OwnedValue::from("quorum")),
         ("x-max-in-memory-length", OwnedValue::I32(7)),
     ]));
     let bytes = args([("max-in-memory-bytes", OwnedValue::I32(900))]);
-    w.done(Command::PutPolicy(policy("p", "q", 0, bytes)));
+    w.run_ok(Command::PutPolicy(policy("p", "q", 0, bytes)));
     assert_eq!(memory(&w), [Some(7), Some(900)]);
 }

@@ -8,11 +8,11 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 use warren_model::command::{
     ApplyTo, Binding, DeclareExchange, DeclareQueue, Destination, ParameterKey, PasswordHashing,
-    Place, Policy, User, UserLimit, VhostDetails, VhostLimit,
+    Policy, QueueLocation, User, UserLimit, VhostDetails, VhostLimit,
 };
 use warren_model::{Command, Incarnation, NodeId, ShardId};
 use warren_protocol::{OwnedTable, OwnedValue, Table as FieldTable};
-use warren_routing::{Applied, BindingView, Publish, Route, Table};
+use warren_routing::{ApplyOutput, BindingView, Publish, Route, Table};
 use world::{args, exchange, headers, node_down, node_up, queue, session, text};
 
 const KINDS: [&str; 5] = ["direct", "fanout", "topic", "headers", "x-consistent-hash"];
@@ -145,8 +145,8 @@ fn group_sizes(table: &Table) -> Vec<u32> {
 
 fn declare_queue() -> impl Strategy<Value = Command> {
     let place = prop_oneof![
-        (0..4u16).prop_map(|shard| Place::Shard(ShardId(shard))),
-        (1..3u64, 1..3u64).prop_map(|(node, i)| Place::Node(NodeId(node), Incarnation(i)))
+        (0..4u16).prop_map(|shard| QueueLocation::Shard(ShardId(shard))),
+        (1..3u64, 1..3u64).prop_map(|(node, i)| QueueLocation::Node(NodeId(node), Incarnation(i)))
     ];
     (queue_name(), any::<bool>(), 1..3u64, 1..3u64, place).prop_map(
         |(name, exclusive, node, number, place)| {
@@ -156,7 +156,7 @@ fn declare_queue() -> impl Strategy<Value = Command> {
                 exclusive,
                 arguments: kind.unwrap_or_default(),
                 session: session(node, number),
-                place,
+                location: place,
                 ..queue(&name)
             })
         },
@@ -164,7 +164,7 @@ fn declare_queue() -> impl Strategy<Value = Command> {
 }
 
 /// Constructors of commands that set a limit.
-fn limited() -> impl Strategy<Value = fn(Option<i64>) -> Command> {
+fn limit_command() -> impl Strategy<Value = fn(Option<i64>) -> Command> {
     fn queues(value: Option<i64>) -> Command {
         Command::SetVhostLimit {
             vhost: "/".into(),
@@ -193,7 +193,7 @@ fn limited() -> impl Strategy<Value = fn(Option<i64>) -> Command> {
     ])
 }
 
-fn single() -> impl Strategy<Value = Command> {
+fn single_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         8 => declare_exchange(),
         8 => declare_queue(),
@@ -210,7 +210,7 @@ fn single() -> impl Strategy<Value = Command> {
         1 => (0..5u16, proptest::collection::vec((1..4u64).prop_map(NodeId), 1..4)).prop_map(|(shard, replicas)| Command::PlaceShards {
             placements: vec![warren_model::command::Placement { shard: ShardId(shard), replicas }]
         }),
-        2 => (limited(), prop::option::of(-1..5i64)).prop_map(|(limit, value)| limit(value)),
+        2 => (limit_command(), prop::option::of(-1..5i64)).prop_map(|(limit, value)| limit(value)),
         1 => Just(Command::PutUser(User { name: "u".into(), password_hash: vec![], hashing: PasswordHashing::SaltedSha256, tags: vec![] })),
         1 => Just(Command::DeleteUser { name: "u".into() }),
         1 => prop_oneof![Just(None), Just(Some("quorum")), Just(Some("classic")), Just(Some("none"))].prop_map(|kind| Command::SetVhostDetails {
@@ -233,25 +233,26 @@ fn single() -> impl Strategy<Value = Command> {
 
 /// Single commands, and imports, of which most are refused somewhere in the middle.
 fn command() -> impl Strategy<Value = Command> {
-    let definitions = prop::collection::vec(single(), 1..12).prop_map(|commands| Command::Import {
-        definitions: commands
-            .into_iter()
-            .filter_map(|command| command.try_into().ok())
-            .collect(),
-    });
-    prop_oneof![12 => single(), 1 => definitions]
+    let definitions =
+        prop::collection::vec(single_command(), 1..12).prop_map(|commands| Command::Import {
+            definitions: commands
+                .into_iter()
+                .filter_map(|command| command.try_into().ok())
+                .collect(),
+        });
+    prop_oneof![12 => single_command(), 1 => definitions]
 }
 
-fn founded() -> Table {
+fn bootstrapped_table() -> Table {
     let mut table = Table::new();
-    let found = Command::FoundCluster {
+    let bootstrap = Command::BootstrapCluster {
         cluster: 1,
         shards: 4,
     };
     table.apply(
         1,
-        &[found, node_up(1, 1), node_up(2, 1)],
-        &mut Applied::default(),
+        &[bootstrap, node_up(1, 1), node_up(2, 1)],
+        &mut ApplyOutput::default(),
     );
     table
 }
@@ -315,7 +316,12 @@ mod naive {
         }
     }
 
-    fn takes(kind: &str, binding: &BindingView<'_>, key: &[u8], message: &FieldTable<'_>) -> bool {
+    fn binding_matches(
+        kind: &str,
+        binding: &BindingView<'_>,
+        key: &[u8],
+        message: &FieldTable<'_>,
+    ) -> bool {
         match kind {
             "direct" => binding.key == key,
             "fanout" => true,
@@ -332,12 +338,12 @@ mod naive {
         key: &[u8],
         message: &FieldTable<'_>,
     ) -> BTreeSet<String> {
-        let (mut queues, mut visited, mut waiting) = (
+        let (mut queues, mut visited, mut pending) = (
             BTreeSet::new(),
             BTreeSet::from([exchange.to_owned()]),
             vec![exchange.to_owned()],
         );
-        while let Some(name) = waiting.pop() {
+        while let Some(name) = pending.pop() {
             let Some(view) = table.exchange("/", &name) else {
                 continue;
             };
@@ -347,12 +353,12 @@ mod naive {
                 .collect();
             let mut found = Vec::new();
             if view.kind == "x-consistent-hash" {
-                found.extend(chosen(table, &name, key, &bindings));
+                found.extend(hash_destination(table, &name, key, &bindings));
             } else {
                 found.extend(
                     bindings
                         .iter()
-                        .filter(|binding| takes(view.kind, binding, key, message))
+                        .filter(|binding| binding_matches(view.kind, binding, key, message))
                         .map(|binding| binding.destination.clone()),
                 );
             }
@@ -374,7 +380,7 @@ mod naive {
                     Destination::Exchange(name) => {
                         // An alternate that is missing now may not be marked as visited: it cannot be.
                         if visited.insert(name.clone()) {
-                            waiting.push(name);
+                            pending.push(name);
                         }
                     }
                 }
@@ -384,7 +390,7 @@ mod naive {
     }
 
     /// The one destination that a consistent-hash exchange chooses, according to its explanation.
-    fn chosen(
+    fn hash_destination(
         table: &Table,
         exchange: &str,
         key: &[u8],
@@ -429,13 +435,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 192, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn routing_agrees_with_a_naive_matcher(
+    fn routing_agrees_with_naive_matcher(
         commands in prop::collection::vec(command(), 1..120),
         publishes in prop::collection::vec((exchange_name(), key(), header_table()), 12),
     ) {
-        let mut table = founded();
+        let mut table = bootstrapped_table();
         for (at, command) in commands.iter().enumerate() {
-            table.apply(2 + at as u64, std::slice::from_ref(command), &mut Applied::default());
+            table.apply(2 + at as u64, std::slice::from_ref(command), &mut ApplyOutput::default());
         }
         for (exchange, key, message) in &publishes {
             if table.exchange("/", exchange).is_none() {
@@ -456,7 +462,7 @@ proptest! {
         cut in any::<prop::sample::Index>(),
         entry in 1..5usize,
     ) {
-        let (mut one, mut other) = (founded(), founded());
+        let (mut one, mut other) = (bootstrapped_table(), bootstrapped_table());
         let entries: Vec<&[Command]> = commands.chunks(entry).collect();
         let cut = cut.index(entries.len());
         let mut mirror: std::collections::BTreeMap<Vec<u8>, Vec<u8>> = one.records().collect();
@@ -465,7 +471,7 @@ proptest! {
                 // From here on, the other one is a table that was restored.
                 other = Table::restore(other.records(), other.index()).unwrap();
             }
-            let (mut left, mut right) = (Applied::default(), Applied::default());
+            let (mut left, mut right) = (ApplyOutput::default(), ApplyOutput::default());
             let outcomes = one.apply(2 + at as u64, commands, &mut left);
             prop_assert_eq!(&outcomes, &other.apply(2 + at as u64, commands, &mut right));
             prop_assert_eq!(&left.events, &right.events);
@@ -488,10 +494,10 @@ proptest! {
     }
 
     #[test]
-    fn what_a_check_says_is_what_applying_does(commands in prop::collection::vec(command(), 1..80)) {
-        use warren_model::Outcome;
-        use warren_routing::Check;
-        let mut table = founded();
+    fn check_predicts_apply_outcome(commands in prop::collection::vec(command(), 1..80)) {
+        use warren_model::CommandOutcome;
+        use warren_routing::CheckResult;
+        let mut table = bootstrapped_table();
         for (at, command) in commands.iter().enumerate() {
             let check = match command {
                 Command::DeclareExchange(declare) => Some(table.check_exchange(declare)),
@@ -501,18 +507,18 @@ proptest! {
                 _ => None,
             };
             let before = table.digest();
-            let outcome = table.apply(2 + at as u64, std::slice::from_ref(command), &mut Applied::default()).remove(0);
+            let outcome = table.apply(2 + at as u64, std::slice::from_ref(command), &mut ApplyOutput::default()).remove(0);
             match check {
                 None => {}
-                Some(Check::Equivalent(expected)) => {
+                Some(CheckResult::Equivalent(expected)) => {
                     prop_assert_eq!(&outcome, &expected);
                     prop_assert_eq!(table.digest(), before);
                 }
-                Some(Check::Refused(refusal)) => {
-                    prop_assert_eq!(&outcome, &Outcome::Refused(refusal));
+                Some(CheckResult::Refused(refusal)) => {
+                    prop_assert_eq!(&outcome, &CommandOutcome::Refused(refusal));
                     prop_assert_eq!(table.digest(), before);
                 }
-                Some(Check::New) => prop_assert!(outcome == Outcome::Retry || table.digest() != before),
+                Some(CheckResult::New) => prop_assert!(outcome == CommandOutcome::Retry || table.digest() != before),
             }
         }
     }
@@ -522,7 +528,7 @@ proptest! {
         patterns in prop::collection::vec(prop::collection::vec(prop::sample::select(&["a", "b", "#", "*", ""][..]), 0..7), 1..12),
         keys in prop::collection::vec(prop::collection::vec(prop::sample::select(&["a", "b", "c", ""][..]), 0..8), 8),
     ) {
-        let mut world = world::World::new();
+        let mut world = world::TableFixture::new();
         world.exchange("t", "topic");
         let patterns: BTreeSet<String> = patterns.iter().map(|words| words.join(".")).collect();
         for pattern in &patterns {
@@ -541,8 +547,8 @@ proptest! {
             prop_assert_eq!(world.route("t", &key), expected);
         }
         for pattern in &patterns {
-            world.done(Command::Unbind(world::binding("t", pattern, &format!("[{pattern}]"))));
+            world.run_ok(Command::Unbind(world::binding("t", pattern, &format!("[{pattern}]"))));
         }
-        world.check();
+        world.assert_consistent();
     }
 }

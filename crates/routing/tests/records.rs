@@ -5,33 +5,34 @@
 mod world;
 
 use warren_model::command::{
-    Binding, DeclareExchange, DeclareQueue, PasswordHashing, Permission, Place, Placement, User,
+    Binding, DeclareExchange, DeclareQueue, PasswordHashing, Permission, Placement, QueueLocation,
+    User,
 };
 use warren_model::{Command, Incarnation, NodeId, ShardId};
 use warren_protocol::OwnedValue;
-use warren_routing::{BadTable, Table};
-use world::{ME, World, args, binding, exchange, exchange_binding, queue, text};
+use warren_routing::{RoutingRecordError, Table};
+use world::{ME, TableFixture, args, binding, exchange, exchange_binding, queue, text};
 
 /// One of everything.
-fn full() -> World {
-    let mut world = World::new();
-    world.done(Command::MoveShard {
+fn full() -> TableFixture {
+    let mut world = TableFixture::new();
+    world.run_ok(Command::MoveShard {
         shard: ShardId(5),
         to: NodeId(1),
     });
-    world.done(Command::PlaceShards {
+    world.run_ok(Command::PlaceShards {
         placements: vec![Placement {
             shard: ShardId(6),
             replicas: vec![NodeId(1)],
         }],
     });
-    world.done(Command::PutUser(User {
+    world.run_ok(Command::PutUser(User {
         name: "u".into(),
         password_hash: vec![0xab, 0],
         hashing: PasswordHashing::SaltedSha256,
         tags: vec!["t".into()],
     }));
-    world.done(Command::SetPermission(Permission {
+    world.run_ok(Command::SetPermission(Permission {
         user: "u".into(),
         vhost: "/".into(),
         configure: "c".into(),
@@ -39,39 +40,39 @@ fn full() -> World {
         read: String::new(),
     }));
     let arguments = args([("alternate-exchange", text("a"))]);
-    world.done(Command::DeclareExchange(DeclareExchange {
+    world.run_ok(Command::DeclareExchange(DeclareExchange {
         arguments,
         auto_delete: true,
         ..exchange("x", "topic")
     }));
     world.queue("q");
-    let place = Place::Node(NodeId(1), Incarnation(1));
+    let place = QueueLocation::Node(NodeId(1), Incarnation(1));
     let exclusive = DeclareQueue {
         exclusive: true,
         durable: false,
-        place,
+        location: place,
         arguments: args([("k", OwnedValue::Void)]),
         ..queue("e\0")
     };
     world.run(Command::DeclareQueue(exclusive));
     world.bind("x", "a.#", "q");
     let arguments = args([("b", OwnedValue::I32(0)), ("a", OwnedValue::Bool(true))]);
-    world.done(Command::Bind(Binding {
+    world.run_ok(Command::Bind(Binding {
         arguments,
         ..binding("x", "", "e\0")
     }));
-    world.done(Command::Bind(Binding {
+    world.run_ok(Command::Bind(Binding {
         session: ME,
         ..exchange_binding("x", "k", "amq.fanout")
     }));
-    world.done(Command::RaiseLevel { level: 2 });
+    world.run_ok(Command::RaiseLevel { level: 2 });
     world
 }
 
 #[test]
-fn the_bytes_of_every_kind_of_record_are_fixed() {
+fn record_bytes_match_golden_file() {
     let world = full();
-    world.check();
+    world.assert_consistent();
     let predeclared =
         |key: &[u8]| key.starts_with(&[8, b'/', 0, 0]) && !key.starts_with(&[8, b'/', 0, 0, b'x']);
     let lines: Vec<String> = world
@@ -89,7 +90,7 @@ fn the_bytes_of_every_kind_of_record_are_fixed() {
 }
 
 #[test]
-fn the_digest_of_a_table_is_fixed() {
+fn digest_matches_known_value() {
     let digest: String = full()
         .table
         .digest()
@@ -102,12 +103,12 @@ fn the_digest_of_a_table_is_fixed() {
     );
 }
 
-fn restore(records: Vec<(Vec<u8>, Vec<u8>)>) -> Result<Table, BadTable> {
+fn restore(records: Vec<(Vec<u8>, Vec<u8>)>) -> Result<Table, RoutingRecordError> {
     Table::restore(records.into_iter(), 1)
 }
 
 #[test]
-fn every_cut_and_every_other_version_is_refused() {
+fn truncated_record_or_unknown_version_is_refused() {
     let records: Vec<_> = full().table.records().collect();
     for at in 0..records.len() {
         let with = |key: &[u8], value: &[u8]| {
@@ -120,7 +121,7 @@ fn every_cut_and_every_other_version_is_refused() {
         newer[0] = 2;
         assert!(matches!(
             with(key, &newer),
-            Err(BadTable::Version { version: 2, .. })
+            Err(RoutingRecordError::Version { version: 2, .. })
         ));
         for end in 0..key.len() {
             assert!(
@@ -133,14 +134,17 @@ fn every_cut_and_every_other_version_is_refused() {
         longer.push(0);
         assert!(matches!(
             with(&longer, value),
-            Err(BadTable::Damaged { .. })
+            Err(RoutingRecordError::Corrupt { .. })
         ));
-        assert!(matches!(with(key, &[]), Err(BadTable::Damaged { .. })));
+        assert!(matches!(
+            with(key, &[]),
+            Err(RoutingRecordError::Corrupt { .. })
+        ));
     }
 }
 
 #[test]
-fn records_that_refer_to_missing_ones_or_come_twice_are_refused() {
+fn dangling_or_duplicate_record_is_refused() {
     let records: Vec<_> = full().table.records().collect();
     let without = |kind: u8| {
         restore(
@@ -153,7 +157,7 @@ fn records_that_refer_to_missing_ones_or_come_twice_are_refused() {
     };
     for kind in [6, 8, 9] {
         assert!(
-            matches!(without(kind), Err(BadTable::Unfit { .. })),
+            matches!(without(kind), Err(RoutingRecordError::Inconsistent { .. })),
             "without kind {kind}"
         );
     }
@@ -161,7 +165,10 @@ fn records_that_refer_to_missing_ones_or_come_twice_are_refused() {
         let mut doubled = records.clone();
         doubled.insert(at, records[at].clone());
         assert!(
-            matches!(restore(doubled), Err(BadTable::Unfit { .. })),
+            matches!(
+                restore(doubled),
+                Err(RoutingRecordError::Inconsistent { .. })
+            ),
             "{}",
             records[at].0.escape_ascii()
         );

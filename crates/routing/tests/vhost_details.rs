@@ -5,9 +5,9 @@
 mod world;
 
 use warren_model::command::{ApplyTo, DeclareQueue, Policy, VhostDetails};
-use warren_model::{Command, Outcome};
-use warren_routing::{Check, Locator, Table};
-use world::{World, args, queue, text};
+use warren_model::{Command, CommandOutcome};
+use warren_routing::{CheckResult, Locator, Table};
+use world::{TableFixture, args, queue, text};
 
 fn set(details: VhostDetails) -> Command {
     Command::SetVhostDetails {
@@ -23,15 +23,15 @@ fn default_type(kind: Option<&str>) -> Command {
     })
 }
 
-fn kind(world: &World, name: &str) -> &'static str {
+fn kind(world: &TableFixture, name: &str) -> &'static str {
     world.table.queue("/", name).unwrap().kind
 }
 
 #[test]
-fn the_server_names_no_quorum_queue() {
-    let mut world = World::new();
+fn server_named_quorum_queue_is_refused() {
+    let mut world = TableFixture::new();
     let typed = |kind| args([("x-queue-type", text(kind))]);
-    let check = |world: &World, durable, arguments| {
+    let check = |world: &TableFixture, durable, arguments| {
         let declare = DeclareQueue {
             durable,
             server_named: true,
@@ -47,7 +47,7 @@ fn the_server_names_no_quorum_queue() {
     ));
     assert_eq!(check(&world, true, typed("quorum")), refused);
     assert_eq!(check(&world, true, Vec::new()), None);
-    world.done(default_type(Some("quorum")));
+    world.run_ok(default_type(Some("quorum")));
     assert_eq!(check(&world, true, Vec::new()), refused);
     assert_eq!(check(&world, false, Vec::new()), None, "it is classic");
     assert_eq!(check(&world, true, typed("classic")), None);
@@ -59,10 +59,10 @@ fn the_server_names_no_quorum_queue() {
 }
 
 #[test]
-fn queues_that_name_no_type_are_of_the_default_one() {
-    let mut world = World::new();
+fn untyped_queue_gets_default_type() {
+    let mut world = TableFixture::new();
     world.queue("old");
-    world.done(default_type(Some("quorum")));
+    world.run_ok(default_type(Some("quorum")));
     world.queue("new");
     assert_eq!(kind(&world, "new"), "quorum");
     let typed = args([("x-queue-type", text("quorum"))]);
@@ -80,7 +80,10 @@ fn queues_that_name_no_type_are_of_the_default_one() {
             ..queue(name)
         };
         let outcome = world.run(Command::DeclareQueue(declare));
-        assert!(matches!(outcome, Outcome::Queue { created: true, .. }));
+        assert!(matches!(
+            outcome,
+            CommandOutcome::Queue { created: true, .. }
+        ));
         assert_eq!(kind(&world, name), "classic");
     }
     let named = DeclareQueue {
@@ -97,7 +100,7 @@ fn queues_that_name_no_type_are_of_the_default_one() {
         arguments: args([("x-max-priority", 5.into())]),
         ..queue("priorities")
     };
-    let refusal = world.refused(Command::DeclareQueue(priorities));
+    let refusal = world.run_refused(Command::DeclareQueue(priorities));
     assert!(
         refusal.text.contains("rabbit_quorum_queue"),
         "{}",
@@ -106,22 +109,25 @@ fn queues_that_name_no_type_are_of_the_default_one() {
 }
 
 #[test]
-fn a_queue_that_is_there_is_compared_with_the_default_of_now() {
-    let mut world = World::new();
+fn redeclare_is_compared_with_current_default_type() {
+    let mut world = TableFixture::new();
     world.queue("old");
-    world.done(default_type(Some("quorum")));
-    let refusal = world.refused(Command::DeclareQueue(queue("old")));
+    world.run_ok(default_type(Some("quorum")));
+    let refusal = world.run_refused(Command::DeclareQueue(queue("old")));
     assert_eq!(
         refusal.text,
         "inequivalent arg 'x-queue-type' for queue 'old' in vhost '/': received the value 'quorum' of type 'longstr' but current is none"
     );
     assert_eq!(
         world.table.check_queue(&queue("old")),
-        Check::Refused(refusal)
+        CheckResult::Refused(refusal)
     );
     world.queue("new");
     let again = world.run(Command::DeclareQueue(queue("new")));
-    assert!(matches!(again, Outcome::Queue { created: false, .. }));
+    assert!(matches!(
+        again,
+        CommandOutcome::Queue { created: false, .. }
+    ));
     // As it is exported, it can be declared again.
     let view = world.table.queue("/", "old").unwrap();
     let arguments = world.table.redeclarable_arguments(&view).into_owned();
@@ -131,34 +137,37 @@ fn a_queue_that_is_there_is_compared_with_the_default_of_now() {
         ..queue("old")
     };
     let again = world.run(Command::DeclareQueue(old));
-    assert!(matches!(again, Outcome::Queue { created: false, .. }));
-    world.done(default_type(Some("classic")));
+    assert!(matches!(
+        again,
+        CommandOutcome::Queue { created: false, .. }
+    ));
+    world.run_ok(default_type(Some("classic")));
     let view = world.table.queue("/", "old").unwrap();
     assert!(world.table.redeclarable_arguments(&view).is_empty());
 }
 
 #[test]
-fn what_is_said_is_kept_and_gone_with_the_virtual_host() {
-    let mut world = World::new();
+fn details_are_persisted_and_deleted_with_vhost() {
+    let mut world = TableFixture::new();
     let empty = world.table.digest();
-    let said = VhostDetails {
+    let details = VhostDetails {
         description: "Orders".into(),
         tags: vec!["a".into(), "b".into()],
         default_queue_type: Some("quorum".into()),
     };
-    world.done(set(said.clone()));
+    world.run_ok(set(details.clone()));
     let table = &world.table;
-    assert_eq!(table.vhost_details("/"), Some(&said));
+    assert_eq!(table.vhost_details("/"), Some(&details));
     let restored = Table::restore(table.records(), table.index()).unwrap();
-    assert_eq!(restored.vhost_details("/"), Some(&said));
+    assert_eq!(restored.vhost_details("/"), Some(&details));
     assert_eq!(restored.digest(), table.digest());
-    let refusal = world.refused(default_type(Some("stream")));
+    let refusal = world.run_refused(default_type(Some("stream")));
     assert!(refusal.text.contains("'stream'"), "{}", refusal.text);
-    world.done(set(VhostDetails::default()));
+    world.run_ok(set(VhostDetails::default()));
     assert_eq!(world.table.digest(), empty);
-    world.done(set(said));
-    world.done(Command::DeleteVhost { name: "/".into() });
-    world.done(Command::PutVhost { name: "/".into() });
+    world.run_ok(set(details));
+    world.run_ok(Command::DeleteVhost { name: "/".into() });
+    world.run_ok(Command::PutVhost { name: "/".into() });
     assert_eq!(world.table.digest(), empty);
     assert_eq!(
         world.table.vhost_details("/"),
@@ -167,9 +176,9 @@ fn what_is_said_is_kept_and_gone_with_the_virtual_host() {
 }
 
 #[test]
-fn a_locator_comes_from_the_policy_of_the_default_type() {
-    let mut w = World::new();
-    w.done(Command::PutPolicy(Policy {
+fn locator_uses_policy_of_default_queue_type() {
+    let mut w = TableFixture::new();
+    w.run_ok(Command::PutPolicy(Policy {
         vhost: "/".into(),
         operator: false,
         name: "p".into(),
@@ -179,7 +188,7 @@ fn a_locator_comes_from_the_policy_of_the_default_type() {
         definition: args([("queue-leader-locator", text("client-local"))]),
     }));
     assert_eq!(w.table.locator(&queue("q")), None);
-    w.done(default_type(Some("quorum")));
+    w.run_ok(default_type(Some("quorum")));
     let locator = w.table.locator(&queue("q"));
     assert_eq!(locator, Some(Locator::ClientLocal));
 }

@@ -1,68 +1,68 @@
 //! basic.* but publish: prefetch, consumers, gets, settlement.
 
-use crate::channel::{Channel, GETTERS_KEPT};
-use crate::connection::Core;
+use crate::channel::{Channel, MIN_GETTER_LIMIT};
+use crate::connection::SessionCore;
 use crate::consumers::ConsumerEntry;
-use crate::reply_to::{REPLY_TO, is_address};
-use crate::requests::{Class, Waiting};
-use crate::{Fault, Flow, Host, Request};
-use warren_model::{Refusal, Settlement, Subscription, Terms};
+use crate::reply_to::{REPLY_TO, is_reply_address};
+use crate::requests::{Continuation, PipelineClass};
+use crate::{FrameOutcome, Host, HostRequest, ProtocolError};
+use warren_model::{ConsumerOptions, Refusal, Settlement, Subscription};
 use warren_protocol as wire;
 use warren_protocol::{Method, NOT_ALLOWED, NOT_IMPLEMENTED, ShortStr};
 
 impl Channel {
     pub(crate) fn qos(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::BasicQos,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if m.prefetch_size != 0 {
-            return Err(Fault::Connection(
+            return Err(ProtocolError::Connection(
                 NOT_IMPLEMENTED,
                 format!("NOT_IMPLEMENTED - prefetch_size!=0 ({})", m.prefetch_size),
             ));
         }
         let count = u32::from(m.prefetch_count);
         if m.global {
-            self.share_limit(core, count, host);
+            self.set_global_prefetch(core, count, host);
         } else {
             self.prefetch = count;
             // RabbitMQ lifts the shared limit here: who wants both asks for this one first.
-            self.share_limit(core, 0, host);
+            self.set_global_prefetch(core, 0, host);
         }
-        self.answer(core, false, Method::BasicQosOk)
+        self.write_reply(core, false, Method::BasicQosOk)
     }
 
     /// Sets the limit that the channel's consumers share; 0 lifts it.
-    fn share_limit(&mut self, core: &mut Core, limit: u32, host: &mut impl Host) {
-        let was = self.shared.limit > 0;
-        self.shared.limit = limit;
-        if was != (limit > 0) {
-            self.shared.forget_leave();
+    fn set_global_prefetch(&mut self, core: &mut SessionCore, limit: u32, host: &mut impl Host) {
+        let was_limited = self.global_prefetch.limit > 0;
+        self.global_prefetch.limit = limit;
+        if was_limited != (limit > 0) {
+            self.global_prefetch.reset_permits();
             for (&number, entry) in &mut core.consumers {
                 if entry.channel == self.number && entry.active {
-                    entry.set_by_leave(limit > 0);
-                    host.set_by_leave(number, limit > 0);
+                    entry.set_needs_permits(limit > 0);
+                    host.set_needs_permits(number, limit > 0);
                 }
             }
         }
-        core.serve(&mut self.shared, host);
+        core.grant_permits(&mut self.global_prefetch, host);
     }
 
     pub(crate) fn consume(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::BasicConsume<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if !host.may_look_up()? {
-            return Ok(Flow::Later);
+            return Ok(FrameOutcome::HostBusy);
         }
         let tag = match m.consumer_tag.as_str()? {
-            "" => format!("amq.ctag-{}", host.unique()),
+            "" => format!("amq.ctag-{}", host.unique_name_suffix()),
             tag if self.tags.contains_key(tag.as_bytes()) => {
-                return Err(Fault::Connection(
+                return Err(ProtocolError::Connection(
                     NOT_ALLOWED,
                     format!("NOT_ALLOWED - attempt to reuse consumer tag '{tag}'"),
                 ));
@@ -74,39 +74,39 @@ impl Channel {
         if name == REPLY_TO {
             return self.consume_replies(core, m, &tag, host);
         }
-        if is_address(&name) {
+        if is_reply_address(&name) {
             let text = format!("only creator channel may consume from queue '{name}'");
             return Err(Refusal::precondition_failed(text).into());
         }
-        host.may_read(&name)?;
+        host.check_read_permission(&name)?;
         let queue = host.find_queue(&name)?;
         host.check_consumer(&name, m.arguments.as_bytes())?;
-        let by_leave = self.shared.limit > 0;
+        let by_leave = self.global_prefetch.limit > 0;
         let subscription = Subscription {
             no_ack: m.no_ack,
             exclusive: m.exclusive,
             prefetch: if m.no_ack { 0 } else { self.prefetch },
-            by_leave,
+            needs_permits: by_leave,
         };
         let entry = ConsumerEntry::new(self.number, tag.clone(), m.no_ack, by_leave);
         let consumer = core.add_consumer(entry.with_arguments(m.arguments.as_bytes()))?;
         self.tags.insert(tag.clone(), consumer);
-        let request = Request::Consume {
+        let request = HostRequest::Consume {
             consumer,
             queue,
             subscription,
-            terms: terms_of(m),
+            terms: consumer_options(m),
             tag,
             // A client that cannot be told would wait for ever.
-            ends_with_leader: core.consumer_cancel_notify
+            cancel_on_failover: core.consumer_cancel_notify
                 && m.arguments.get("x-cancel-on-ha-failover") == Some(wire::Value::Bool(true)),
         };
-        self.ask(
+        self.send_request(
             core,
-            Class::Alone,
+            PipelineClass::Serial,
             (60, 20),
             m.no_wait,
-            Waiting::Consumer(consumer),
+            Continuation::Consumer(consumer),
             request,
             host,
         )
@@ -114,14 +114,14 @@ impl Channel {
 
     pub(crate) fn cancel(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::BasicCancel<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let tag = m.consumer_tag.as_str()?.as_bytes();
         let Some(consumer) = self.tags.remove(tag) else {
             // RabbitMQ answers cancelling what is not there, too.
-            return self.answer(
+            return self.write_reply(
                 core,
                 m.no_wait,
                 Method::BasicCancelOk(wire::BasicCancelOk {
@@ -130,49 +130,49 @@ impl Channel {
             );
         };
         self.reply_consumer.take_if(|c| c.number == consumer);
-        self.ask(
+        self.send_request(
             core,
-            Class::Alone,
+            PipelineClass::Serial,
             (60, 30),
             m.no_wait,
-            Waiting::Cancelled(tag.to_vec(), consumer),
-            Request::Cancel { consumer },
+            Continuation::Cancelled(tag.to_vec(), consumer),
+            HostRequest::Cancel { consumer },
             host,
         )
     }
 
     pub(crate) fn get(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::BasicGet<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if !host.may_look_up()? {
-            return Ok(Flow::Later);
+            return Ok(FrameOutcome::HostBusy);
         }
         let name = self.queue_name(m.queue)?;
-        if is_address(&name) {
+        if is_reply_address(&name) {
             let text = format!("basic.get not supported by volatile queue '{name}'");
             return Err(Refusal::new(NOT_IMPLEMENTED, text).into());
         }
-        host.may_read(&name)?;
+        host.check_read_permission(&name)?;
         let queue = host.find_queue(&name)?;
         let consumer = match self.getters.get(&queue.id.0) {
             Some(&consumer) => consumer,
             None => {
-                self.let_idle_getters_go(core, host);
+                self.release_idle_getters(core, host);
                 let consumer = core.add_consumer(ConsumerEntry::getter(self.number))?;
                 self.getters.insert(queue.id.0, consumer);
                 consumer
             }
         };
-        self.ask(
+        self.send_request(
             core,
-            Class::Alone,
+            PipelineClass::Serial,
             (60, 70),
             false,
-            Waiting::Got(consumer, m.no_ack),
-            Request::Get {
+            Continuation::Get(consumer, m.no_ack),
+            HostRequest::Get {
                 consumer,
                 queue,
                 no_ack: m.no_ack,
@@ -182,33 +182,33 @@ impl Channel {
     }
 
     /// Bounds what a client that gets from ever new queues makes the session and its host remember. No get is under way.
-    fn let_idle_getters_go(&mut self, core: &mut Core, host: &mut impl Host) {
+    fn release_idle_getters(&mut self, core: &mut SessionCore, host: &mut impl Host) {
         if self.getters.len() < self.getters_max {
             return;
         }
         self.getters.retain(|_, &mut getter| {
-            let holds = core
+            let has_unacked = core
                 .consumers
                 .get(&getter)
-                .is_some_and(ConsumerEntry::holds_messages);
-            if !holds {
+                .is_some_and(ConsumerEntry::has_unacked);
+            if !has_unacked {
                 core.consumers.remove(&getter);
                 host.release(getter);
             }
-            holds
+            has_unacked
         });
-        self.getters_max = GETTERS_KEPT.max(2 * self.getters.len());
+        self.getters_max = MIN_GETTER_LIMIT.max(2 * self.getters.len());
     }
 
     /// ack, nack, reject. An error settles nothing.
     pub(crate) fn settle(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         tag: u64,
         multiple: bool,
         settlement: Settlement,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if self.transaction.is_some() {
             return self.settle_at_commit(tag, multiple, settlement);
         }
@@ -218,38 +218,38 @@ impl Channel {
     #[inline]
     fn settle_now(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         tag: u64,
         multiple: bool,
         settlement: Settlement,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if multiple {
             // 0 stands for all there are; any other tag must be open itself, as RabbitMQ has it.
             if tag != 0 && !self.unacked.contains(tag) {
                 return Err(unknown_tag(tag));
             }
-            let shared = &mut self.shared;
+            let shared = &mut self.global_prefetch;
             self.unacked.take_through((tag != 0).then_some(tag), |u| {
                 core.settle(&u, settlement, shared, host);
             });
         } else {
             let unacked = self.unacked.take(tag).ok_or_else(|| unknown_tag(tag))?;
-            core.settle(&unacked, settlement, &mut self.shared, host);
+            core.settle(&unacked, settlement, &mut self.global_prefetch, host);
         }
-        core.serve(&mut self.shared, host);
-        Ok(Flow::Done)
+        core.grant_permits(&mut self.global_prefetch, host);
+        Ok(FrameOutcome::Done)
     }
 
     pub(crate) fn recover(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         requeue: bool,
         reply: Option<Method<'static>>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if !requeue {
-            return Err(Fault::Connection(
+            return Err(ProtocolError::Connection(
                 NOT_IMPLEMENTED,
                 "NOT_IMPLEMENTED - requeue=false".into(),
             ));
@@ -258,21 +258,21 @@ impl Channel {
             self.settle_now(core, 0, true, Settlement::Requeue, host)?;
         }
         match reply {
-            Some(method) => self.answer(core, false, method),
-            None => Ok(Flow::Done),
+            Some(method) => self.write_reply(core, false, method),
+            None => Ok(FrameOutcome::Done),
         }
     }
 }
 
-pub(crate) fn unknown_tag(tag: u64) -> Fault {
+pub(crate) fn unknown_tag(tag: u64) -> ProtocolError {
     Refusal::precondition_failed(format!("unknown delivery tag {tag}")).into()
 }
 
 /// The terms in arguments that the host has checked.
-fn terms_of(consume: &wire::BasicConsume<'_>) -> Terms {
+fn consumer_options(consume: &wire::BasicConsume<'_>) -> ConsumerOptions {
     let number = |name| consume.arguments.get(name)?.as_integer();
     let priority = number("x-priority").unwrap_or(0);
-    Terms {
+    ConsumerOptions {
         priority: priority.clamp(i32::MIN.into(), i32::MAX.into()) as i32,
         timeout_ms: number("x-consumer-timeout").and_then(|ms| u64::try_from(ms).ok()),
         no_ack: consume.no_ack,

@@ -11,15 +11,15 @@
 //! Until then a close-ok cannot mean the server's close, and a close of the client's is answered behind it.
 
 use crate::confirms::Confirms;
-use crate::connection::Core;
-use crate::consumers::SharedLimit;
-use crate::publish::Content;
+use crate::connection::SessionCore;
+use crate::consumers::GlobalPrefetch;
+use crate::publish::PartialPublish;
 use crate::reply_to::ReplyConsumer;
-use crate::requests::Pending;
-use crate::stats::Marked;
+use crate::requests::PendingRequest;
+use crate::stats::SampledCounts;
 use crate::transaction::Transaction;
 use crate::unacked::UnackedTags;
-use crate::{Fault, Flow, Host, MessageCounts, Request};
+use crate::{FrameOutcome, Host, HostRequest, MessageCounts, ProtocolError};
 use bytes::BytesMut;
 use std::collections::{BTreeMap, VecDeque};
 use warren_model::{Refusal, Settlement};
@@ -29,17 +29,17 @@ use warren_protocol::{
 };
 
 /// So many queues that a channel gets from are remembered in any case.
-pub(crate) const GETTERS_KEPT: usize = 64;
+pub(crate) const MIN_GETTER_LIMIT: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum State {
+pub(crate) enum ChannelState {
     Open,
     Closing,
 }
 
 /// The method that closes a channel.
 #[derive(Debug)]
-enum Farewell {
+enum CloseMethod {
     /// The client's close is answered.
     CloseOk,
     /// The server's own close; if the client's crosses it, close-ok for that follows.
@@ -54,9 +54,9 @@ enum Farewell {
 #[derive(Debug)]
 pub(crate) struct Channel {
     pub(crate) number: u16,
-    pub(crate) state: State,
+    pub(crate) state: ChannelState,
     /// The publish whose content is arriving frame by frame.
-    pub(crate) content: Option<Box<Content>>,
+    pub(crate) content: Option<Box<PartialPublish>>,
     pub(crate) confirms: Option<Confirms>,
     /// From tx.select on.
     pub(crate) transaction: Option<Box<Transaction>>,
@@ -73,24 +73,24 @@ pub(crate) struct Channel {
     pub(crate) getters_max: usize,
     /// Prefetch of consumers to come (basic.qos without global).
     pub(crate) prefetch: u32,
-    pub(crate) shared: SharedLimit,
+    pub(crate) global_prefetch: GlobalPrefetch,
     /// Requests without an answer, or whose answer waits for an earlier one's.
-    pub(crate) pending: VecDeque<Pending>,
+    pub(crate) pending: VecDeque<PendingRequest>,
     /// Whole frames that wait until `pending` is empty; the connection counts their bytes.
     pub(crate) backlog: BytesMut,
     /// The queue that an empty queue name stands for.
     pub(crate) last_queue: Option<String>,
     /// The channel's message counts.
-    pub(crate) counts: Marked,
+    pub(crate) counts: SampledCounts,
     /// The method to send when this fence is answered.
-    farewell: Option<(u64, Farewell)>,
+    pending_close: Option<(u64, CloseMethod)>,
 }
 
 impl Channel {
     pub(crate) fn new(number: u16) -> Self {
         Self {
             number,
-            state: State::Open,
+            state: ChannelState::Open,
             content: None,
             confirms: None,
             transaction: None,
@@ -100,30 +100,30 @@ impl Channel {
             last_tag: 0,
             tags: BTreeMap::new(),
             getters: BTreeMap::new(),
-            getters_max: GETTERS_KEPT,
+            getters_max: MIN_GETTER_LIMIT,
             prefetch: 0,
-            shared: SharedLimit::default(),
+            global_prefetch: GlobalPrefetch::default(),
             pending: VecDeque::new(),
             backlog: BytesMut::new(),
             last_queue: None,
-            counts: Marked::default(),
-            farewell: None,
+            counts: SampledCounts::default(),
+            pending_close: None,
         }
     }
 
     /// A frame of an open channel. Faults close the channel or the connection; the caller knows which method to name.
-    pub(crate) fn frame(
+    pub(crate) fn handle_frame(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         frame: &RawFrame<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         match frame.kind {
             FrameKind::Method => {
                 if let Some(content) = &self.content {
-                    return Err(unexpected(content.expects_but_got_method()));
+                    return Err(unexpected(content.unexpected_method_text()));
                 }
-                self.method(core, Method::decode(frame.payload)?, host)
+                self.handle_method(core, Method::decode(frame.payload)?, host)
             }
             FrameKind::Header => self.content_header(core, frame.payload, host),
             FrameKind::Body => self.content_body(core, frame.payload, host),
@@ -131,14 +131,14 @@ impl Channel {
         }
     }
 
-    fn method(
+    fn handle_method(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         method: Method<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
-        if !self.pending.is_empty() && !self.may_overtake(core, &method) {
-            return Ok(Flow::Stall);
+    ) -> Result<FrameOutcome, ProtocolError> {
+        if !self.pending.is_empty() && !self.can_pipeline(core, &method) {
+            return Ok(FrameOutcome::Stall);
         }
         match method {
             Method::BasicPublish(m) => self.begin_publish(&m),
@@ -154,14 +154,14 @@ impl Channel {
                 core,
                 m.delivery_tag,
                 m.multiple,
-                refuse(m.requeue, Settlement::Requeue),
+                rejection_settlement(m.requeue, Settlement::Requeue),
                 host,
             ),
             Method::BasicReject(m) => self.settle(
                 core,
                 m.delivery_tag,
                 false,
-                refuse(m.requeue, Settlement::Fail),
+                rejection_settlement(m.requeue, Settlement::Fail),
                 host,
             ),
             Method::BasicQos(m) => self.qos(core, &m, host),
@@ -187,31 +187,31 @@ impl Channel {
             Method::ConfirmSelect(m) => {
                 self.confirms
                     .get_or_insert_with(|| Confirms::new(core.last_sequence));
-                self.answer(core, m.no_wait, Method::ConfirmSelectOk)
+                self.write_reply(core, m.no_wait, Method::ConfirmSelectOk)
             }
-            Method::ChannelFlow(m) if m.active => self.answer(
+            Method::ChannelFlow(m) if m.active => self.write_reply(
                 core,
                 false,
                 Method::ChannelFlowOk(ChannelFlowOk { active: true }),
             ),
-            Method::ChannelFlow(_) => Err(Fault::Connection(
+            Method::ChannelFlow(_) => Err(ProtocolError::Connection(
                 NOT_IMPLEMENTED,
                 "NOT_IMPLEMENTED - active=false".into(),
             )),
-            Method::ChannelFlowOk(_) | Method::BasicCancelOk(_) => Ok(Flow::Done),
-            Method::AccessRequest(_) => self.answer(
+            Method::ChannelFlowOk(_) | Method::BasicCancelOk(_) => Ok(FrameOutcome::Done),
+            Method::AccessRequest(_) => self.write_reply(
                 core,
                 false,
                 Method::AccessRequestOk(warren_protocol::AccessRequestOk { ticket: 1 }),
             ),
-            Method::ChannelOpen => Err(Fault::Connection(
+            Method::ChannelOpen => Err(ProtocolError::Connection(
                 CHANNEL_ERROR,
                 "CHANNEL_ERROR - second 'channel.open' seen".into(),
             )),
             Method::ChannelClose(_) => {
                 self.flush_confirms(core);
-                self.release_all(core, host, Farewell::CloseOk);
-                Ok(Flow::Done)
+                self.release_all(core, host, CloseMethod::CloseOk);
+                Ok(FrameOutcome::Done)
             }
             Method::TxSelect => self.tx_select(core),
             Method::TxCommit => self.tx_commit(core, host),
@@ -252,7 +252,7 @@ impl Channel {
             | Method::ConfirmSelectOk
             | Method::TxSelectOk
             | Method::TxCommitOk
-            | Method::TxRollbackOk => Err(Fault::Connection(
+            | Method::TxRollbackOk => Err(ProtocolError::Connection(
                 warren_protocol::COMMAND_INVALID,
                 format!(
                     "COMMAND_INVALID - method '{}' is not for a server, or not on this channel",
@@ -264,26 +264,26 @@ impl Channel {
 
     /// Counts something, for the channel and for the session.
     #[inline]
-    pub(crate) fn count(&mut self, core: &mut Core, what: impl Fn(&mut MessageCounts)) {
-        what(&mut self.counts.now);
-        what(&mut core.counts);
+    pub(crate) fn count(&mut self, core: &mut SessionCore, update: impl Fn(&mut MessageCounts)) {
+        update(&mut self.counts.now);
+        update(&mut core.counts);
     }
 
     /// Writes a reply unless the client wants none.
-    pub(crate) fn answer(
+    pub(crate) fn write_reply(
         &self,
-        core: &mut Core,
+        core: &mut SessionCore,
         no_wait: bool,
         method: Method<'_>,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if !no_wait {
             method.write(self.number, &mut core.out);
         }
-        Ok(Flow::Done)
+        Ok(FrameOutcome::Done)
     }
 
     /// Confirms that are due go before the channel does: what they cover was taken.
-    pub(crate) fn flush_confirms(&mut self, core: &mut Core) {
+    pub(crate) fn flush_confirms(&mut self, core: &mut SessionCore) {
         if let Some(confirms) = &mut self.confirms {
             let confirmed = confirms.flush(self.number, &mut core.out);
             self.count(core, |counts| counts.confirm += confirmed);
@@ -292,9 +292,14 @@ impl Channel {
 
     /// Everything that the channel holds goes back to the queues, and its consumers go.
     /// The farewell is said when the queues know it: what the client does next, on whatever connection, finds the messages back.
-    fn release_all(&mut self, core: &mut Core, host: &mut impl Host, farewell: Farewell) {
+    fn release_all(
+        &mut self,
+        core: &mut SessionCore,
+        host: &mut impl Host,
+        close_method: CloseMethod,
+    ) {
         let number = self.number;
-        core.under_way -= self.pending.len();
+        core.pending_requests -= self.pending.len();
         self.pending.clear();
         if let Some(confirms) = self.confirms.take() {
             core.last_sequence = core.last_sequence.max(confirms.next() - 1);
@@ -312,27 +317,27 @@ impl Channel {
             !ours
         });
         *self = Self {
-            state: State::Closing,
+            state: ChannelState::Closing,
             backlog: std::mem::take(&mut self.backlog),
             counts: self.counts,
             ..Self::new(number)
         };
         if had_consumers {
             let id = core.next_request();
-            self.farewell = Some((id, farewell));
-            host.request(number, id, Request::Fence);
+            self.pending_close = Some((id, close_method));
+            host.request(number, id, HostRequest::Fence);
         } else {
-            self.say_farewell(core, farewell);
+            self.write_close_method(core, close_method);
         }
     }
 
-    fn say_farewell(&self, core: &mut Core, farewell: Farewell) {
-        match farewell {
-            Farewell::CloseOk => {
+    fn write_close_method(&self, core: &mut SessionCore, close_method: CloseMethod) {
+        match close_method {
+            CloseMethod::CloseOk => {
                 Method::ChannelCloseOk.write(self.number, &mut core.out);
                 core.channel_closed = true;
             }
-            Farewell::Close {
+            CloseMethod::Close {
                 code,
                 text,
                 method,
@@ -353,16 +358,16 @@ impl Channel {
     }
 
     /// The fence's answer, if it is the one that the channel waits for.
-    pub(crate) fn fenced(&mut self, core: &mut Core, id: u64) {
-        if let Some((_, farewell)) = self.farewell.take_if(|(fence, _)| *fence == id) {
-            self.say_farewell(core, farewell);
+    pub(crate) fn handle_fence_reply(&mut self, core: &mut SessionCore, id: u64) {
+        if let Some((_, close_method)) = self.pending_close.take_if(|(fence, _)| *fence == id) {
+            self.write_close_method(core, close_method);
         }
     }
 
     /// The server closes the channel.
     pub(crate) fn fail(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         code: u16,
         text: &str,
         method: (u16, u16),
@@ -372,7 +377,7 @@ impl Channel {
         self.release_all(
             core,
             host,
-            Farewell::Close {
+            CloseMethod::Close {
                 code,
                 text: text.to_owned(),
                 method,
@@ -382,26 +387,34 @@ impl Channel {
     }
 
     /// A frame while the channel is being closed.
-    pub(crate) fn frame_while_closing(&mut self, core: &mut Core, frame: &RawFrame<'_>) {
+    pub(crate) fn handle_frame_while_closing(
+        &mut self,
+        core: &mut SessionCore,
+        frame: &RawFrame<'_>,
+    ) {
         if frame.kind != FrameKind::Method {
             return;
         }
-        match (method_id(frame.payload), &mut self.farewell) {
+        match (method_id(frame.payload), &mut self.pending_close) {
             (Some((20, 40)), None) => Method::ChannelCloseOk.write(self.number, &mut core.out),
-            (Some((20, 40)), Some((_, Farewell::Close { crossed, .. }))) => *crossed = true,
+            (Some((20, 40)), Some((_, CloseMethod::Close { crossed, .. }))) => *crossed = true,
             (Some((20, 41)), None) => core.channel_closed = true,
             // Its close is about to be answered, or there is nothing yet that close-ok could answer.
-            (Some((20, 40)), Some((_, Farewell::CloseOk))) | (Some((20, 41)), Some(_)) => {}
+            (Some((20, 40)), Some((_, CloseMethod::CloseOk))) | (Some((20, 41)), Some(_)) => {}
             (Some(_) | None, _) => {}
         }
     }
 }
 
 /// As in RabbitMQ 4.3, a message goes `back` as failed by basic.reject, and not by basic.nack.
-fn refuse(requeue: bool, back: Settlement) -> Settlement {
-    if requeue { back } else { Settlement::Discard }
+fn rejection_settlement(requeue: bool, on_requeue: Settlement) -> Settlement {
+    if requeue {
+        on_requeue
+    } else {
+        Settlement::Discard
+    }
 }
 
-pub(crate) fn unexpected(text: &str) -> Fault {
-    Fault::Connection(UNEXPECTED_FRAME, format!("UNEXPECTED_FRAME - {text}"))
+pub(crate) fn unexpected(text: &str) -> ProtocolError {
+    ProtocolError::Connection(UNEXPECTED_FRAME, format!("UNEXPECTED_FRAME - {text}"))
 }

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_number_is_found_and_none_takes_more_than_its_place() {
+    fn high_channel_numbers_are_found_without_growing_vector() {
         let mut channels = Channels::default();
         let numbers = [1, INDEXED - 1, INDEXED, u16::MAX];
         for number in numbers.into_iter().rev() {

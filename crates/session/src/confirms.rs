@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use warren_protocol::{BasicAck, BasicNack, Method};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
+enum ConfirmState {
     /// So many outcomes to come; the flag says that one has failed.
     Open(u32, bool),
     /// Decided, not reported yet.
@@ -26,21 +26,21 @@ enum State {
 #[derive(Debug)]
 pub(crate) struct Confirms {
     /// The last sequence before this channel's first.
-    floor: u64,
+    tag_offset: u64,
     base: u64,
-    open: VecDeque<State>,
+    open: VecDeque<ConfirmState>,
     /// Decided since the last flush, in that order.
-    fresh: Vec<u64>,
+    newly_decided: Vec<u64>,
 }
 
 impl Confirms {
     /// Numbers begin after `floor`.
-    pub(crate) fn new(floor: u64) -> Self {
+    pub(crate) fn new(tag_offset: u64) -> Self {
         Self {
-            floor,
-            base: floor + 1,
+            tag_offset,
+            base: tag_offset + 1,
             open: VecDeque::new(),
-            fresh: Vec::new(),
+            newly_decided: Vec::new(),
         }
     }
 
@@ -52,7 +52,7 @@ impl Confirms {
 
     /// Publishes that wait for an outcome.
     pub(crate) fn unconfirmed(&self) -> u64 {
-        let waits = |state: &&State| matches!(state, State::Open(..));
+        let waits = |state: &&ConfirmState| matches!(state, ConfirmState::Open(..));
         self.open.iter().filter(waits).count() as u64
     }
 
@@ -60,62 +60,62 @@ impl Confirms {
     #[inline]
     pub(crate) fn push(&mut self, outcomes: u32) {
         if outcomes == 0 {
-            self.fresh.push(self.next());
-            self.open.push_back(State::Decided(true));
+            self.newly_decided.push(self.next());
+            self.open.push_back(ConfirmState::Decided(true));
         } else {
-            self.open.push_back(State::Open(outcomes, false));
+            self.open.push_back(ConfirmState::Open(outcomes, false));
         }
     }
 
     /// A publish that is refused from the start.
     pub(crate) fn push_failed(&mut self) {
-        self.fresh.push(self.next());
-        self.open.push_back(State::Decided(false));
+        self.newly_decided.push(self.next());
+        self.open.push_back(ConfirmState::Decided(false));
     }
 
     /// One outcome of publish `sequence`.
     #[inline]
-    pub(crate) fn decide(&mut self, sequence: u64, ok: bool) {
+    pub(crate) fn record_outcome(&mut self, sequence: u64, ok: bool) {
         let Some(state) = sequence
             .checked_sub(self.base)
             .and_then(|i| self.open.get_mut(i as usize))
         else {
             return;
         };
-        if let State::Open(left, failed) = *state {
+        if let ConfirmState::Open(left, failed) = *state {
             let failed = failed || !ok;
             if left > 1 {
-                *state = State::Open(left - 1, failed);
+                *state = ConfirmState::Open(left - 1, failed);
             } else {
-                *state = State::Decided(!failed);
-                self.fresh.push(sequence);
+                *state = ConfirmState::Decided(!failed);
+                self.newly_decided.push(sequence);
             }
         }
     }
 
     /// Writes what can be reported. Returns how many publishes that confirms.
     pub(crate) fn flush(&mut self, channel: u16, out: &mut Vec<u8>) -> u64 {
-        if self.fresh.is_empty() {
+        if self.newly_decided.is_empty() {
             return 0;
         }
         let mut confirmed = 0;
-        let fresh = std::mem::take(&mut self.fresh);
-        let (floor, mut run) = (self.floor, Run { last: 0, count: 0 });
+        let newly_decided = std::mem::take(&mut self.newly_decided);
+        let (tag_offset, mut run) = (self.tag_offset, AckRun { last: 0, count: 0 });
         while let Some(state) = self.open.front().copied() {
             match state {
-                State::Open(..) => break,
-                State::Decided(true) => {
+                ConfirmState::Open(..) => break,
+                ConfirmState::Decided(true) => {
                     confirmed += 1;
-                    run = Run {
-                        last: self.base - floor,
+                    run = AckRun {
+                        last: self.base - tag_offset,
                         count: run.count + 1,
                     }
                 }
-                State::Reported(true) => {}
-                State::Decided(false) | State::Reported(false) => {
+                ConfirmState::Reported(true) => {}
+                ConfirmState::Decided(false) | ConfirmState::Reported(false) => {
                     run.ack(channel, out);
-                    if state == State::Decided(false) {
-                        answer(false, self.base - floor, false, channel, out);
+                    if state == ConfirmState::Decided(false) {
+                        write_confirm(false, self.base - tag_offset, false, channel, out);
                     }
                 }
             }
@@ -123,19 +123,19 @@ impl Confirms {
             self.base += 1;
         }
         run.ack(channel, out);
-        for sequence in fresh {
+        for sequence in newly_decided {
             if let Some(state) = self.state(sequence)
-                && let State::Decided(ok) = *state
+                && let ConfirmState::Decided(ok) = *state
             {
-                *state = State::Reported(ok);
+                *state = ConfirmState::Reported(ok);
                 confirmed += u64::from(ok);
-                answer(ok, sequence - floor, false, channel, out);
+                write_confirm(ok, sequence - tag_offset, false, channel, out);
             }
         }
         confirmed
     }
 
-    fn state(&mut self, sequence: u64) -> Option<&mut State> {
+    fn state(&mut self, sequence: u64) -> Option<&mut ConfirmState> {
         sequence
             .checked_sub(self.base)
             .and_then(|i| self.open.get_mut(i as usize))
@@ -143,21 +143,21 @@ impl Confirms {
 }
 
 /// Publishes at the front that one ack tells of.
-struct Run {
+struct AckRun {
     last: u64,
     count: u64,
 }
 
-impl Run {
+impl AckRun {
     fn ack(&mut self, channel: u16, out: &mut Vec<u8>) {
         if self.count > 0 {
-            answer(true, self.last, self.count > 1, channel, out);
+            write_confirm(true, self.last, self.count > 1, channel, out);
             self.count = 0;
         }
     }
 }
 
-fn answer(ok: bool, delivery_tag: u64, multiple: bool, channel: u16, out: &mut Vec<u8>) {
+fn write_confirm(ok: bool, delivery_tag: u64, multiple: bool, channel: u16, out: &mut Vec<u8>) {
     if ok {
         Method::BasicAck(BasicAck {
             delivery_tag,
@@ -197,37 +197,37 @@ mod tests {
     }
 
     #[test]
-    fn the_decided_front_is_one_ack_and_what_is_ahead_is_acked_singly() {
+    fn decided_prefix_is_coalesced_and_later_publishes_are_acked_singly() {
         let mut c = Confirms::new(0);
         for outcomes in [1, 2, 1, 1, 0] {
             c.push(outcomes);
         }
-        c.decide(1, true);
-        c.decide(2, true);
-        c.decide(4, true);
+        c.record_outcome(1, true);
+        c.record_outcome(2, true);
+        c.record_outcome(4, true);
         assert_eq!(
             flushed(&mut c),
             [(true, 1, false), (true, 5, false), (true, 4, false)]
         );
-        c.decide(2, true);
-        c.decide(3, true);
+        c.record_outcome(2, true);
+        c.record_outcome(3, true);
         assert_eq!(flushed(&mut c), [(true, 3, true)]);
         assert_eq!(flushed(&mut c), []);
         assert_eq!(c.next(), 6);
     }
 
     #[test]
-    fn no_multiple_ack_runs_over_a_nack() {
+    fn multiple_ack_never_spans_nack() {
         let mut c = Confirms::new(0);
         for _ in 0..8 {
             c.push(1);
         }
         c.push_failed();
         for ok in [1, 2, 4, 5] {
-            c.decide(ok, true);
+            c.record_outcome(ok, true);
         }
-        c.decide(3, false);
-        c.decide(7, false);
+        c.record_outcome(3, false);
+        c.record_outcome(7, false);
         assert_eq!(
             flushed(&mut c),
             [
@@ -238,10 +238,10 @@ mod tests {
                 (false, 7, false)
             ]
         );
-        c.decide(7, true);
+        c.record_outcome(7, true);
         assert_eq!(flushed(&mut c), [], "an outcome too many changes nothing");
-        c.decide(8, true);
-        c.decide(6, true);
+        c.record_outcome(8, true);
+        c.record_outcome(6, true);
         assert_eq!(
             flushed(&mut c),
             [(true, 6, false), (true, 8, false)],
@@ -250,14 +250,14 @@ mod tests {
     }
 
     #[test]
-    fn outcomes_of_an_earlier_channel_are_nobodys() {
+    fn outcomes_of_earlier_channel_are_ignored() {
         let mut c = Confirms::new(40);
         assert_eq!(c.next(), 41);
         c.push(1);
-        c.decide(1, true);
-        c.decide(40, false);
+        c.record_outcome(1, true);
+        c.record_outcome(40, false);
         assert_eq!(flushed(&mut c), []);
-        c.decide(41, true);
+        c.record_outcome(41, true);
         assert_eq!(flushed(&mut c), [(true, 1, false)]);
     }
 }

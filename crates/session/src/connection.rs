@@ -9,12 +9,12 @@
 //! Ending: the client has closed; close-ok follows when exclusive queues are gone and queues have back what was held.
 //! Closing: the server has sent connection.close and waits for close-ok; all other frames are ignored.
 
-use crate::channel::{Channel, State};
+use crate::channel::{Channel, ChannelState};
 use crate::channels::Channels;
 use crate::consumers::ConsumerEntry;
-use crate::offer::{Identity, Limits};
-use crate::publish::whole_publish;
-use crate::{Fault, Flow, Host, MessageCounts, Reply, Request};
+use crate::offer::{Limits, ServerIdentity};
+use crate::publish::parse_complete_publish;
+use crate::{FrameOutcome, Host, HostReply, HostRequest, MessageCounts, ProtocolError};
 use bytes::Buf;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub enum Phase {
 
 /// The state that channels share.
 #[derive(Debug)]
-pub(crate) struct Core {
+pub(crate) struct SessionCore {
     pub(crate) out: Vec<u8>,
     pub(crate) session: SessionId,
     pub(crate) frame_max: u32,
@@ -71,7 +71,7 @@ pub(crate) struct Core {
     /// The highest number that a publish of a closed channel had.
     pub(crate) last_sequence: u64,
     /// Requests without an answer, or whose answer waits for an earlier one's, over all channels.
-    pub(crate) under_way: usize,
+    pub(crate) pending_requests: usize,
     /// The message counts of all channels.
     pub(crate) counts: MessageCounts,
     /// Bytes of publishes that have begun to arrive or wait for a commit, over all channels.
@@ -81,7 +81,7 @@ pub(crate) struct Core {
     last_request: u64,
 }
 
-impl Core {
+impl SessionCore {
     pub(crate) fn next_request(&mut self) -> u64 {
         self.last_request += 1;
         self.last_request
@@ -91,10 +91,10 @@ impl Core {
 /// A client connection.
 #[derive(Debug)]
 pub struct Session {
-    pub(crate) core: Core,
+    pub(crate) core: SessionCore,
     pub(crate) channels: Channels,
     pub(crate) phase: Phase,
-    pub(crate) identity: Identity,
+    pub(crate) identity: ServerIdentity,
     pub(crate) limits: Limits,
     pub(crate) channel_max: u16,
     pub(crate) heartbeat_s: u16,
@@ -108,12 +108,12 @@ pub struct Session {
     pub(crate) client_properties: Vec<u8>,
     pub(crate) mechanism: String,
     /// The user that the client's certificate stands for: it may log in with EXTERNAL.
-    pub(crate) certified: Option<String>,
+    pub(crate) certificate_user: Option<String>,
     /// The user whose password connection.secure has asked for.
-    pub(crate) challenged: Option<Vec<u8>>,
+    pub(crate) challenged_user: Option<Vec<u8>>,
     /// A login was refused, for the log.
     pub(crate) refused_login: Option<String>,
-    pub(crate) login_verdict: Option<bool>,
+    pub(crate) login_succeeded: Option<bool>,
 }
 
 /// The result of [`Session::step`].
@@ -125,8 +125,8 @@ pub(crate) enum Step {
 
 impl Session {
     /// A connection that has just been accepted.
-    pub fn new(session: SessionId, identity: Identity, limits: Limits) -> Self {
-        let core = Core {
+    pub fn new(session: SessionId, identity: ServerIdentity, limits: Limits) -> Self {
+        let core = SessionCore {
             out: Vec::new(),
             session,
             frame_max: limits.initial_frame_max,
@@ -139,7 +139,7 @@ impl Session {
             dirty: Vec::new(),
             channel_closed: false,
             last_sequence: 0,
-            under_way: 0,
+            pending_requests: 0,
             counts: MessageCounts::default(),
             unfinished: Arc::default(),
             backlog: 0,
@@ -160,18 +160,18 @@ impl Session {
             client: String::new(),
             client_properties: Vec::new(),
             mechanism: String::new(),
-            certified: None,
-            challenged: None,
+            certificate_user: None,
+            challenged_user: None,
             refused_login: None,
-            login_verdict: None,
+            login_succeeded: None,
         }
     }
 
     /// The client has shown a certificate, checked by the host, that stands for this user: it may
     /// log in with SASL EXTERNAL, which is offered to it if the host admits the user. Before the
     /// first input.
-    pub fn set_certified(&mut self, user: String) {
-        self.certified = Some(user);
+    pub fn set_certificate_user(&mut self, user: String) {
+        self.certificate_user = Some(user);
     }
 
     /// Where the connection stands.
@@ -189,7 +189,7 @@ impl Session {
         self.heartbeat_s
     }
 
-    /// The user who has logged in, or wants to: whether it may is [`Session::login_verdict`].
+    /// The user who has logged in, or wants to: whether it may is [`Session::login_succeeded`].
     pub fn user(&self) -> &str {
         &self.core.user
     }
@@ -215,7 +215,7 @@ impl Session {
     }
 
     /// How many channels may be open and the largest frame, as agreed on; 0 for no limit.
-    pub fn tuned(&self) -> (u16, u32) {
+    pub fn negotiated_limits(&self) -> (u16, u32) {
         (self.channel_max, self.core.frame_max)
     }
 
@@ -230,12 +230,12 @@ impl Session {
     }
 
     /// Whether the login succeeded; none until there is a verdict.
-    pub fn login_verdict(&self) -> Option<bool> {
-        self.login_verdict
+    pub fn login_succeeded(&self) -> Option<bool> {
+        self.login_succeeded
     }
 
     /// Whether the client understands that the server cancels a consumer.
-    pub fn hears_of_cancels(&self) -> bool {
+    pub fn supports_cancel_notify(&self) -> bool {
         self.core.consumer_cancel_notify
     }
 
@@ -265,27 +265,27 @@ impl Session {
             Phase::Header => return self.protocol_header(buf, host),
             Phase::Login => return Step::Wait,
             Phase::StartOk | Phase::TuneOk | Phase::Open | Phase::Closing => {
-                return self.frame(buf, host);
+                return self.handle_frame(buf, host);
             }
         }
         if let Some((number, whole, len)) =
-            whole_publish(buf, self.frame_limit(), self.core.message_max)
+            parse_complete_publish(buf, self.frame_limit(), self.core.message_max)
             && let Some(channel) = self.channels.get_mut(number)
-            && channel.takes_publishes()
+            && channel.is_ready_for_publish()
         {
-            return match channel.accept(&mut self.core, &whole, host) {
-                Ok(Flow::Done) => Step::Consumed(len),
-                Ok(Flow::Later | Flow::Stall) => Step::Wait,
-                Err(fault) => {
-                    self.fault(number, fault, (60, 40), host);
+            return match channel.accept_publish(&mut self.core, &whole, host) {
+                Ok(FrameOutcome::Done) => Step::Consumed(len),
+                Ok(FrameOutcome::HostBusy | FrameOutcome::Stall) => Step::Wait,
+                Err(error) => {
+                    self.handle_error(number, error, (60, 40), host);
                     Step::Consumed(len)
                 }
             };
         }
-        self.frame(buf, host)
+        self.handle_frame(buf, host)
     }
 
-    fn frame(&mut self, buf: &[u8], host: &mut impl Host) -> Step {
+    fn handle_frame(&mut self, buf: &[u8], host: &mut impl Host) -> Step {
         let frame = match parse_frame(buf, self.frame_limit()) {
             Ok(Some(frame)) => frame,
             Ok(None) => return Step::Wait,
@@ -322,14 +322,14 @@ impl Session {
         }
         match self.phase {
             Phase::Running if frame.channel != 0 => {
-                match self.channel_frame(&frame, &buf[..len], host) {
-                    Flow::Done => Step::Consumed(len),
-                    Flow::Stall | Flow::Later => Step::Wait,
+                match self.handle_channel_frame(&frame, &buf[..len], host) {
+                    FrameOutcome::Done => Step::Consumed(len),
+                    FrameOutcome::Stall | FrameOutcome::HostBusy => Step::Wait,
                 }
             }
-            Phase::Running if self.would_overtake(&frame) => Step::Wait,
+            Phase::Running if self.close_would_drop_backlog(&frame) => Step::Wait,
             Phase::Closing => {
-                self.frame_while_closing(&frame);
+                self.handle_frame_while_closing(&frame);
                 Step::Consumed(len)
             }
             Phase::Header
@@ -340,11 +340,11 @@ impl Session {
             | Phase::Running
             | Phase::Ending
             | Phase::Closed => {
-                if let Err(fault) = self.connection_frame(&frame, host) {
+                if let Err(error) = self.handle_connection_frame(&frame, host) {
                     let method = method_id(frame.payload)
                         .filter(|_| frame.kind == FrameKind::Method)
                         .unwrap_or_default();
-                    self.fault(0, fault, method, host);
+                    self.handle_error(0, error, method, host);
                 }
                 Step::Consumed(len)
             }
@@ -369,45 +369,50 @@ impl Session {
     }
 
     /// A frame on a channel's number. `raw` is the whole frame.
-    fn channel_frame(&mut self, frame: &RawFrame<'_>, raw: &[u8], host: &mut impl Host) -> Flow {
-        let waits = self
+    fn handle_channel_frame(
+        &mut self,
+        frame: &RawFrame<'_>,
+        raw: &[u8],
+        host: &mut impl Host,
+    ) -> FrameOutcome {
+        let has_backlog = self
             .channels
             .get(frame.channel)
             .is_some_and(|c| !c.backlog.is_empty());
-        if !waits {
+        if !has_backlog {
             match self.dispatch(frame, host) {
-                flow @ (Flow::Done | Flow::Later) => return flow,
-                Flow::Stall => {}
+                flow @ (FrameOutcome::Done | FrameOutcome::HostBusy) => return flow,
+                FrameOutcome::Stall => {}
             }
         }
         if self.core.backlog + raw.len() > BACKLOG_MAX {
-            return Flow::Stall;
+            return FrameOutcome::Stall;
         }
         if let Some(channel) = self.channels.get_mut(frame.channel) {
             channel.backlog.extend_from_slice(raw);
             self.core.backlog += raw.len();
         }
-        Flow::Done
+        FrameOutcome::Done
     }
 
     /// Hands a frame to its channel, or opens that.
-    fn dispatch(&mut self, frame: &RawFrame<'_>, host: &mut impl Host) -> Flow {
+    fn dispatch(&mut self, frame: &RawFrame<'_>, host: &mut impl Host) -> FrameOutcome {
         let number = frame.channel;
         let Some(channel) = self.channels.get_mut(number) else {
             self.open_channel(frame, host);
-            return Flow::Done;
+            return FrameOutcome::Done;
         };
         let result = match channel.state {
-            State::Closing => {
-                channel.frame_while_closing(&mut self.core, frame);
-                Ok(Flow::Done)
+            ChannelState::Closing => {
+                channel.handle_frame_while_closing(&mut self.core, frame);
+                Ok(FrameOutcome::Done)
             }
-            State::Open => channel.frame(&mut self.core, frame, host),
+            ChannelState::Open => channel.handle_frame(&mut self.core, frame, host),
         };
         self.remove_closed(number);
-        result.unwrap_or_else(|fault| {
-            self.fault(number, fault, method_of(frame), host);
-            Flow::Done
+        result.unwrap_or_else(|error| {
+            self.handle_error(number, error, method_of(frame), host);
+            FrameOutcome::Done
         })
     }
 
@@ -432,7 +437,7 @@ impl Session {
             return;
         }
         if let Err(error) = Method::decode(frame.payload) {
-            self.fault(0, error.into(), (20, 10), host);
+            self.handle_error(0, error.into(), (20, 10), host);
             return;
         }
         if let Err(refusal) = host.open_channel(open) {
@@ -451,7 +456,7 @@ impl Session {
     }
 
     /// The answer to a request of a channel; on channel 0, of the connection.
-    pub fn reply(&mut self, number: u16, id: u64, reply: Reply, host: &mut impl Host) {
+    pub fn reply(&mut self, number: u16, id: u64, reply: HostReply, host: &mut impl Host) {
         if self.phase == Phase::Ending && number == 0 && self.last_fence == Some(id) {
             Method::ConnectionCloseOk.write(0, &mut self.core.out);
             self.phase = Phase::Closed;
@@ -462,11 +467,11 @@ impl Session {
         let Some(channel) = self.channels.get_mut(number) else {
             return;
         };
-        if let Err((fault, method)) = channel.answered(&mut self.core, id, reply, host) {
-            self.fault(number, fault, method, host);
+        if let Err((error, method)) = channel.handle_reply(&mut self.core, id, reply, host) {
+            self.handle_error(number, error, method, host);
         }
         self.remove_closed(number);
-        self.drain(number, host);
+        self.drain_backlog(number, host);
     }
 
     /// Goes on with frames that waited, of all channels: after the host can take publishes again.
@@ -474,11 +479,11 @@ impl Session {
         let waiting = self.channels.iter().filter(|c| !c.backlog.is_empty());
         let numbers: Vec<u16> = waiting.map(|channel| channel.number).collect();
         for number in numbers {
-            self.drain(number, host);
+            self.drain_backlog(number, host);
         }
     }
 
-    fn drain(&mut self, number: u16, host: &mut impl Host) {
+    fn drain_backlog(&mut self, number: u16, host: &mut impl Host) {
         let Some(channel) = self.channels.get_mut(number) else {
             return;
         };
@@ -492,11 +497,11 @@ impl Session {
         {
             let len = frame.wire_len();
             match self.dispatch(&frame, host) {
-                Flow::Done => {
+                FrameOutcome::Done => {
                     backlog.advance(len);
                     self.core.backlog = self.core.backlog.saturating_sub(len);
                 }
-                Flow::Stall | Flow::Later => break,
+                FrameOutcome::Stall | FrameOutcome::HostBusy => break,
             }
         }
         // A channel that is gone has taken all of it, or the connection is over.
@@ -507,7 +512,7 @@ impl Session {
 
     /// Whether this is a connection.close that would drop frames behind a request without an
     /// answer, such as a declare with nowait: its client cannot know that they wait.
-    fn would_overtake(&self, frame: &RawFrame<'_>) -> bool {
+    fn close_would_drop_backlog(&self, frame: &RawFrame<'_>) -> bool {
         let waits = |c: &Channel| !c.backlog.is_empty() && c.pending.iter().any(|p| p.no_wait);
         frame.kind == FrameKind::Method
             && matches!(
@@ -528,8 +533,8 @@ impl Session {
         if let Some(channel) = self.channels.get_mut(number)
             && let Some(confirms) = &mut channel.confirms
         {
-            confirms.decide(sequence, ok);
-            channel.confirm_soon(&mut self.core);
+            confirms.record_outcome(sequence, ok);
+            channel.schedule_confirm_flush(&mut self.core);
         }
     }
 
@@ -543,14 +548,20 @@ impl Session {
         }
     }
 
-    fn fault(&mut self, number: u16, fault: Fault, method: (u16, u16), host: &mut impl Host) {
-        match fault {
-            Fault::Channel(code, text) if number != 0 => {
+    fn handle_error(
+        &mut self,
+        number: u16,
+        error: ProtocolError,
+        method: (u16, u16),
+        host: &mut impl Host,
+    ) {
+        match error {
+            ProtocolError::Channel(code, text) if number != 0 => {
                 if let Some(channel) = self.channels.get_mut(number) {
                     channel.fail(&mut self.core, code, &text, method, host);
                 }
             }
-            Fault::Channel(code, text) | Fault::Connection(code, text) => {
+            ProtocolError::Channel(code, text) | ProtocolError::Connection(code, text) => {
                 self.close(code, &text, method, host)
             }
         }
@@ -579,10 +590,10 @@ impl Session {
     }
 
     /// An operator or the node itself ends the connection (320).
-    pub fn force_close(&mut self, why: &str, host: &mut impl Host) {
+    pub fn force_close(&mut self, reason: &str, host: &mut impl Host) {
         self.close(
             CONNECTION_FORCED,
-            &format!("CONNECTION_FORCED - {why}"),
+            &format!("CONNECTION_FORCED - {reason}"),
             (0, 0),
             host,
         );
@@ -594,7 +605,7 @@ impl Session {
         }
         self.channels.clear();
         self.core.dirty.clear();
-        (self.core.under_way, self.core.backlog) = (0, 0);
+        (self.core.pending_requests, self.core.backlog) = (0, 0);
     }
 
     /// Adds a heartbeat to what is to be sent.
@@ -620,7 +631,7 @@ impl Session {
         }
     }
 
-    fn frame_while_closing(&mut self, frame: &RawFrame<'_>) {
+    fn handle_frame_while_closing(&mut self, frame: &RawFrame<'_>) {
         if frame.channel != 0 || frame.kind != FrameKind::Method {
             return;
         }
@@ -635,11 +646,11 @@ impl Session {
     }
 
     /// A frame on channel 0, or any during the handshake.
-    fn connection_frame(
+    fn handle_connection_frame(
         &mut self,
         frame: &RawFrame<'_>,
         host: &mut impl Host,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ProtocolError> {
         if frame.channel != 0 {
             return Err(crate::channel::unexpected("the connection is not open yet"));
         }
@@ -649,10 +660,10 @@ impl Session {
             ));
         }
         match (self.phase, Method::decode(frame.payload)?) {
-            (Phase::StartOk, Method::ConnectionStartOk(m)) if self.challenged.is_none() => {
+            (Phase::StartOk, Method::ConnectionStartOk(m)) if self.challenged_user.is_none() => {
                 self.start_ok(&m, host)
             }
-            (Phase::StartOk, Method::ConnectionSecureOk(m)) if self.challenged.is_some() => {
+            (Phase::StartOk, Method::ConnectionSecureOk(m)) if self.challenged_user.is_some() => {
                 self.secure_ok(m.response, host);
                 Ok(())
             }
@@ -666,7 +677,7 @@ impl Session {
                     self.phase = Phase::Ending;
                     let id = self.core.next_request();
                     self.last_fence = Some(id);
-                    host.request(0, id, Request::Fence);
+                    host.request(0, id, HostRequest::Fence);
                 } else {
                     Method::ConnectionCloseOk.write(0, &mut self.core.out);
                     self.phase = Phase::Closed;
@@ -677,14 +688,14 @@ impl Session {
             (Phase::Running, Method::ConnectionBlocked(_) | Method::ConnectionUnblocked) => Ok(()),
             (Phase::Running, _) => {
                 let text = "CHANNEL_ERROR - unexpected method in connection state running";
-                Err(Fault::Connection(CHANNEL_ERROR, text.into()))
+                Err(ProtocolError::Connection(CHANNEL_ERROR, text.into()))
             }
             (phase, method) => {
                 let text = format!(
                     "COMMAND_INVALID - unexpected method '{}' on channel 0 in state {phase:?}",
                     method.name()
                 );
-                Err(Fault::Connection(COMMAND_INVALID, text))
+                Err(ProtocolError::Connection(COMMAND_INVALID, text))
             }
         }
     }

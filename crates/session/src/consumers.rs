@@ -1,11 +1,11 @@
 //! The session's side of its consumers: what they are delivered, and the prefetch limit that a channel's consumers share.
 
 use crate::basic::short;
-use crate::channel::{Channel, State};
-use crate::connection::{Core, Session};
-use crate::requests::Waiting;
-use crate::unacked::{NOT_HELD, Unacked};
-use crate::{Fault, Host, Reply, host::Got};
+use crate::channel::{Channel, ChannelState};
+use crate::connection::{Session, SessionCore};
+use crate::requests::Continuation;
+use crate::unacked::{LOST_POSITION, Unacked};
+use crate::{Host, HostReply, ProtocolError, host::GetDelivery};
 use std::collections::VecDeque;
 use warren_model::message::Message;
 use warren_model::{Credit, Settlement};
@@ -14,13 +14,13 @@ use warren_protocol::{
 };
 
 /// Credit goes back to a queue's owner in pieces of at least so many bytes.
-const CREDIT_PIECE: u32 = Credit::WINDOW.bytes / 8;
+const CREDIT_BATCH_BYTES: u32 = Credit::WINDOW.bytes / 8;
 /// Bytes of a consumer's arguments that are kept at most: a connection may have many consumers.
 const SHOWN_ARGUMENTS_MAX: usize = 1024;
 
 /// A message for one of the session's consumers.
 #[derive(Clone, Copy, Debug)]
-pub struct Delivered<'a> {
+pub struct ConsumerDelivery<'a> {
     /// The consumer's number.
     pub consumer: u32,
     /// Position, to settle it by.
@@ -38,13 +38,13 @@ pub(crate) struct ConsumerEntry {
     /// To show to operators: raw entries of a field table, none of one that is large.
     pub(crate) arguments: Box<[u8]>,
     pub(crate) no_ack: bool,
-    pub(crate) by_leave: bool,
+    pub(crate) needs_permits: bool,
     /// Subscribed; a getter never is.
     pub(crate) active: bool,
     /// consume-ok is written.
-    pub(crate) is_announced: bool,
+    pub(crate) consume_ok_sent: bool,
     /// Its queue went away before consume-ok could be written.
-    pub(crate) lost: bool,
+    pub(crate) queue_lost: bool,
     /// Gets are outside of prefetch limits.
     getter: bool,
     unacked: u32,
@@ -56,16 +56,16 @@ pub(crate) struct ConsumerEntry {
 }
 
 impl ConsumerEntry {
-    pub(crate) fn new(channel: u16, tag: Vec<u8>, no_ack: bool, by_leave: bool) -> Self {
+    pub(crate) fn new(channel: u16, tag: Vec<u8>, no_ack: bool, needs_permits: bool) -> Self {
         Self {
             channel,
             tag,
             arguments: Box::default(),
             no_ack,
-            by_leave,
+            needs_permits,
             active: true,
-            is_announced: false,
-            lost: false,
+            consume_ok_sent: false,
+            queue_lost: false,
             getter: false,
             unacked: 0,
             credit_due: 0,
@@ -90,13 +90,13 @@ impl ConsumerEntry {
         }
     }
 
-    pub(crate) fn holds_messages(&self) -> bool {
+    pub(crate) fn has_unacked(&self) -> bool {
         self.unacked > 0
     }
 
     /// The owner forgets leave when it hears of this, and so does the session.
-    pub(crate) fn set_by_leave(&mut self, by_leave: bool) {
-        (self.by_leave, self.granted, self.waiting) = (by_leave, 0, false);
+    pub(crate) fn set_needs_permits(&mut self, needs_permits: bool) {
+        (self.needs_permits, self.granted, self.waiting) = (needs_permits, 0, false);
     }
 }
 
@@ -107,7 +107,7 @@ impl ConsumerEntry {
 /// Invariant: `granted` is the sum of the channel's consumers' own, so what a consumer that goes
 /// had of it is free again.
 #[derive(Debug, Default)]
-pub(crate) struct SharedLimit {
+pub(crate) struct GlobalPrefetch {
     /// 0: none.
     pub(crate) limit: u32,
     /// Unacknowledged deliveries to consumers.
@@ -116,21 +116,21 @@ pub(crate) struct SharedLimit {
     waiting: VecDeque<u32>,
 }
 
-impl SharedLimit {
-    fn room(&self) -> u32 {
+impl GlobalPrefetch {
+    fn free_permits(&self) -> u32 {
         self.limit
             .saturating_sub(self.used)
             .saturating_sub(self.granted)
     }
 
     /// The limit is set or lifted: whoever needs leave asks anew.
-    pub(crate) fn forget_leave(&mut self) {
+    pub(crate) fn reset_permits(&mut self) {
         self.granted = 0;
         self.waiting.clear();
     }
 
     /// `consumer` goes.
-    fn leaves(&mut self, number: u32, entry: &mut ConsumerEntry) {
+    fn remove_consumer(&mut self, number: u32, entry: &mut ConsumerEntry) {
         self.granted -= std::mem::take(&mut entry.granted);
         if std::mem::take(&mut entry.waiting) {
             self.waiting.retain(|&n| n != number);
@@ -138,10 +138,10 @@ impl SharedLimit {
     }
 }
 
-impl Core {
-    pub(crate) fn add_consumer(&mut self, entry: ConsumerEntry) -> Result<u32, Fault> {
+impl SessionCore {
+    pub(crate) fn add_consumer(&mut self, entry: ConsumerEntry) -> Result<u32, ProtocolError> {
         let Some(number) = self.last_consumer.checked_add(1) else {
-            return Err(Fault::Connection(RESOURCE_ERROR, "RESOURCE_ERROR - this connection has used up its consumer numbers; open another one".into()));
+            return Err(ProtocolError::Connection(RESOURCE_ERROR, "RESOURCE_ERROR - this connection has used up its consumer numbers; open another one".into()));
         };
         self.last_consumer = number;
         self.consumers.insert(number, entry);
@@ -149,38 +149,38 @@ impl Core {
     }
 
     /// Grants what room there is to the first consumer that waits for it.
-    pub(crate) fn serve(&mut self, shared: &mut SharedLimit, host: &mut impl Host) {
-        while shared.room() > 0
-            && let Some(number) = shared.waiting.pop_front()
+    pub(crate) fn grant_permits(&mut self, prefetch: &mut GlobalPrefetch, host: &mut impl Host) {
+        while prefetch.free_permits() > 0
+            && let Some(number) = prefetch.waiting.pop_front()
         {
             let Some(entry) = self.consumers.get_mut(&number) else {
                 continue;
             };
-            let room = shared.room();
+            let free_permits = prefetch.free_permits();
             entry.waiting = false;
-            entry.granted += room;
-            shared.granted += room;
-            host.grant(number, room);
+            entry.granted += free_permits;
+            prefetch.granted += free_permits;
+            host.grant(number, free_permits);
         }
     }
 
     /// A consumer is no longer subscribed; its entry stays while it holds messages.
-    pub(crate) fn consumer_gone(
+    pub(crate) fn deactivate_consumer(
         &mut self,
         number: u32,
-        shared: &mut SharedLimit,
+        prefetch: &mut GlobalPrefetch,
         host: &mut impl Host,
     ) {
         let Some(entry) = self.consumers.get_mut(&number) else {
             return;
         };
         entry.active = false;
-        shared.leaves(number, entry);
-        if !entry.holds_messages() {
+        prefetch.remove_consumer(number, entry);
+        if !entry.has_unacked() {
             self.consumers.remove(&number);
             host.forget(number);
         }
-        self.serve(shared, host);
+        self.grant_permits(prefetch, host);
     }
 
     /// Settles a message, which may be the last that a cancelled consumer holds.
@@ -189,7 +189,7 @@ impl Core {
         &mut self,
         unacked: &Unacked,
         settlement: Settlement,
-        shared: &mut SharedLimit,
+        prefetch: &mut GlobalPrefetch,
         host: &mut impl Host,
     ) {
         let number = unacked.consumer;
@@ -199,7 +199,7 @@ impl Core {
         };
         entry.unacked = entry.unacked.saturating_sub(1);
         if !entry.getter {
-            shared.used = shared.used.saturating_sub(1);
+            prefetch.used = prefetch.used.saturating_sub(1);
             if !entry.active && entry.unacked == 0 {
                 self.consumers.remove(&number);
                 host.forget(number);
@@ -212,7 +212,7 @@ impl Session {
     /// A message for a consumer. One for a channel that is closed is dropped, and false comes back:
     /// its owner puts it back when it hears of the close.
     #[inline]
-    pub fn deliver(&mut self, d: &Delivered<'_>, host: &mut impl Host) -> bool {
+    pub fn deliver(&mut self, d: &ConsumerDelivery<'_>, host: &mut impl Host) -> bool {
         let core = &mut self.core;
         let Some(entry) = core.consumers.get_mut(&d.consumer) else {
             return false;
@@ -220,7 +220,7 @@ impl Session {
         let Some(channel) = self.channels.get_mut(entry.channel) else {
             return false;
         };
-        if channel.state != State::Open {
+        if channel.state != ChannelState::Open {
             return false;
         }
         channel.last_tag += 1;
@@ -238,13 +238,13 @@ impl Session {
                 .unacked
                 .push(tag, d.consumer, d.position, host.now_ms());
             entry.unacked += 1;
-            channel.shared.used += 1;
+            channel.global_prefetch.used += 1;
         }
-        let mut frees_room = false;
+        let mut frees_permits = false;
         if entry.granted > 0 {
             entry.granted -= 1;
-            channel.shared.granted -= 1;
-            frees_room = entry.no_ack && entry.granted == 0;
+            channel.global_prefetch.granted -= 1;
+            frees_permits = entry.no_ack && entry.granted == 0;
         }
         let m = &d.message;
         write_deliver(
@@ -260,27 +260,33 @@ impl Session {
             m.body,
         );
         entry.credit_due += m.record_len() as u32 + Credit::OVERHEAD;
-        if entry.credit_due >= CREDIT_PIECE {
+        if entry.credit_due >= CREDIT_BATCH_BYTES {
             host.credit(d.consumer, std::mem::take(&mut entry.credit_due));
         }
-        if frees_room {
-            core.serve(&mut channel.shared, host);
+        if frees_permits {
+            core.grant_permits(&mut channel.global_prefetch, host);
         }
         true
     }
 
     /// The message that a [`crate::Request::Get`] found.
-    pub fn got(&mut self, channel: u16, id: u64, got: &Got<'_>, host: &mut impl Host) {
+    pub fn deliver_get(
+        &mut self,
+        channel: u16,
+        id: u64,
+        delivery: &GetDelivery<'_>,
+        host: &mut impl Host,
+    ) {
         let core = &mut self.core;
         let Some(ch) = self.channels.get_mut(channel) else {
             return;
         };
-        let Some((consumer, no_ack)) = ch.get_under_way(id) else {
+        let Some((consumer, no_ack)) = ch.pending_get(id) else {
             return;
         };
         ch.last_tag += 1;
         let tag = ch.last_tag;
-        let redelivered = u64::from(got.redelivered);
+        let redelivered = u64::from(delivery.redelivered);
         ch.count(core, |counts| {
             counts.redeliver += redelivered;
             if no_ack {
@@ -290,18 +296,19 @@ impl Session {
             }
         });
         if !no_ack {
-            ch.unacked.push(tag, consumer, got.position, host.now_ms());
+            ch.unacked
+                .push(tag, consumer, delivery.position, host.now_ms());
             if let Some(entry) = core.consumers.get_mut(&consumer) {
                 entry.unacked += 1;
             }
         }
-        let m = &got.message;
+        let m = &delivery.message;
         let ok = BasicGetOk {
             delivery_tag: tag,
-            redelivered: got.redelivered,
+            redelivered: delivery.redelivered,
             exchange: short(m.exchange),
             routing_key: short(m.routing_key),
-            message_count: crate::requests::clamp(got.remaining),
+            message_count: crate::requests::clamp(delivery.remaining),
         };
         Method::BasicGetOk(ok).write(channel, &mut core.out);
         write_content(
@@ -312,15 +319,18 @@ impl Session {
             m.properties,
             m.body,
         );
-        self.reply(channel, id, Reply::Done, host);
+        self.reply(channel, id, HostReply::Done, host);
     }
 
     /// Everything that waits for an acknowledgement: consumer, position and time of delivery, for a
     /// queue's new leader that does not know.
-    pub fn each_held(&self, mut each: impl FnMut(u32, u64, u64)) {
+    pub fn for_each_unacked(&self, mut each: impl FnMut(u32, u64, u64)) {
         for channel in self.channels.iter() {
-            let held = channel.unacked.iter().filter(|u| u.position != NOT_HELD);
-            for unacked in held {
+            let deliveries = channel
+                .unacked
+                .iter()
+                .filter(|u| u.position != LOST_POSITION);
+            for unacked in deliveries {
                 each(unacked.consumer, unacked.position, unacked.since_ms);
             }
         }
@@ -328,28 +338,33 @@ impl Session {
 
     /// A queue's leader says what a consumer does not hold of what it said it does: while its link was cut, others were given it. The client may settle it, to no
     /// effect.
-    pub fn lost(&mut self, consumer: u32, positions: &[u64]) {
+    pub fn mark_deliveries_lost(&mut self, consumer: u32, positions: &[u64]) {
         let mut positions = positions.to_vec();
         positions.sort_unstable();
         for channel in self.channels.iter_mut() {
-            channel.unacked.lose(consumer, &positions);
+            channel.unacked.mark_lost(consumer, &positions);
         }
     }
 
     /// A consumer has held messages for too long, and its queue has cancelled it. A client that
     /// cannot be told so, or that got them one by one, loses its channel instead.
-    pub fn timed_out(&mut self, consumer: u32, timeout_ms: u64, host: &mut impl Host) {
+    pub fn handle_consumer_timeout(
+        &mut self,
+        consumer: u32,
+        timeout_ms: u64,
+        host: &mut impl Host,
+    ) {
         let Some(entry) = self.core.consumers.get(&consumer) else {
             return;
         };
         if self.core.consumer_cancel_notify && !entry.getter {
-            return self.cancelled(consumer, host);
+            return self.cancel_consumer(consumer, host);
         }
         let number = entry.channel;
         if let Some(channel) = self
             .channels
             .get_mut(number)
-            .filter(|c| c.state == State::Open)
+            .filter(|c| c.state == ChannelState::Open)
         {
             let text = format!(
                 "PRECONDITION_FAILED - delivery acknowledgement on channel {number} timed out. Timeout value used: {timeout_ms} ms. This timeout value can be configured, see consumers doc guide to learn more"
@@ -365,7 +380,7 @@ impl Session {
     }
 
     /// A queue's owner has messages for a consumer that needs leave.
-    pub fn wants_leave(&mut self, consumer: u32, host: &mut impl Host) {
+    pub fn request_permits(&mut self, consumer: u32, host: &mut impl Host) {
         let Some(entry) = self.core.consumers.get_mut(&consumer) else {
             return;
         };
@@ -373,15 +388,15 @@ impl Session {
             return;
         };
         // If it needs none any more its owner is about to hear so.
-        if entry.active && entry.by_leave && !entry.waiting {
+        if entry.active && entry.needs_permits && !entry.waiting {
             entry.waiting = true;
-            channel.shared.waiting.push_back(consumer);
+            channel.global_prefetch.waiting.push_back(consumer);
         }
-        self.core.serve(&mut channel.shared, host);
+        self.core.grant_permits(&mut channel.global_prefetch, host);
     }
 
     /// Leave that was granted and not used. After a change of owner, which may have taken leave with it: `u32::MAX`, all there was.
-    pub fn leave_back(&mut self, consumer: u32, unused: u32, host: &mut impl Host) {
+    pub fn return_permits(&mut self, consumer: u32, unused: u32, host: &mut impl Host) {
         let Some(entry) = self.core.consumers.get_mut(&consumer) else {
             return;
         };
@@ -390,29 +405,29 @@ impl Session {
         };
         let unused = unused.min(entry.granted);
         entry.granted -= unused;
-        channel.shared.granted -= unused;
-        self.core.serve(&mut channel.shared, host);
+        channel.global_prefetch.granted -= unused;
+        self.core.grant_permits(&mut channel.global_prefetch, host);
     }
 
     /// A consumer's queue is gone, or its owner is: the consumer is told, if the client announced that it understands.
-    pub fn cancelled(&mut self, consumer: u32, host: &mut impl Host) {
+    pub fn cancel_consumer(&mut self, consumer: u32, host: &mut impl Host) {
         let Some(entry) = self.core.consumers.get_mut(&consumer) else {
             return;
         };
         if !entry.active {
             return;
         }
-        if !entry.is_announced {
+        if !entry.consume_ok_sent {
             // The client does not know of it yet: first consume-ok, then this.
-            entry.lost = true;
+            entry.queue_lost = true;
             return;
         }
         let Some(channel) = self.channels.get_mut(entry.channel) else {
             return;
         };
         // It may be this channel that deletes the queue: first delete-ok, then this.
-        let first = channel.pending.front_mut().map(|p| &mut p.waiting);
-        if let Some(Waiting::Deleted(lost)) = first {
+        let first = channel.pending.front_mut().map(|p| &mut p.continuation);
+        if let Some(Continuation::Deleted(lost)) = first {
             lost.push(consumer);
         } else {
             channel.cancel_by_server(&mut self.core, consumer, host);
@@ -423,7 +438,7 @@ impl Session {
 impl Channel {
     pub(crate) fn cancel_by_server(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         consumer: u32,
         host: &mut impl Host,
     ) {
@@ -436,7 +451,7 @@ impl Channel {
         if known {
             self.tags.remove(&tag);
         }
-        core.consumer_gone(consumer, &mut self.shared, host);
+        core.deactivate_consumer(consumer, &mut self.global_prefetch, host);
         if known && core.consumer_cancel_notify {
             Method::BasicCancel(BasicCancel {
                 consumer_tag: short(&tag),
@@ -447,9 +462,9 @@ impl Channel {
     }
 
     /// The getter of the get with this id, if the channel still waits for it.
-    fn get_under_way(&self, id: u64) -> Option<(u32, bool)> {
+    fn pending_get(&self, id: u64) -> Option<(u32, bool)> {
         let pending = self.pending.iter().find(|p| p.id == id)?;
-        if let Waiting::Got(consumer, no_ack) = pending.waiting {
+        if let Continuation::Get(consumer, no_ack) = pending.continuation {
             Some((consumer, no_ack))
         } else {
             None

@@ -3,8 +3,8 @@
 //! Each step is called in the phase that waits for it, and moves the connection on to the next phase or refuses it.
 
 use crate::connection::{Phase, Session, Step};
-use crate::offer::Identity;
-use crate::{Fault, Host};
+use crate::offer::ServerIdentity;
+use crate::{Host, ProtocolError};
 use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::{
@@ -32,8 +32,9 @@ impl Session {
         }
         // Some clients take EXTERNAL as soon as it is offered, also those that have a password, and
         // show a certificate for the sake of TLS alone.
-        let certified = self.certified.as_ref();
-        let may_be_external = certified.is_some_and(|user| host.admit(user).is_ok());
+        let certified = self.certificate_user.as_ref();
+        let may_be_external =
+            certified.is_some_and(|user| host.authenticate_external(user).is_ok());
         let mut mechanisms = vec!["PLAIN", "AMQPLAIN"];
         mechanisms.extend(self.limits.rabbit_cr_demo.then_some("RABBIT-CR-DEMO"));
         mechanisms.extend(may_be_external.then_some("EXTERNAL"));
@@ -55,7 +56,7 @@ impl Session {
         &mut self,
         m: &wire::ConnectionStartOk<'_>,
         host: &mut impl Host,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ProtocolError> {
         if let Some(wire::Value::Table(capabilities)) = m.client_properties.get("capabilities") {
             let has = |name: &str| matches!(capabilities.get(name), Some(wire::Value::Bool(true)));
             self.authentication_failure_close = has("authentication_failure_close");
@@ -70,11 +71,11 @@ impl Session {
         }
         self.client_properties = m.client_properties.as_bytes().to_vec();
         self.mechanism = m.mechanism.to_string();
-        let credentials = match (m.mechanism.as_bytes(), &self.certified) {
+        let credentials = match (m.mechanism.as_bytes(), &self.certificate_user) {
             (b"PLAIN", _) => wire::parse_plain(m.response),
             (b"AMQPLAIN", _) => wire::parse_amqplain(m.response),
             (b"RABBIT-CR-DEMO", _) if self.limits.rabbit_cr_demo => {
-                self.challenged = Some(m.response.to_vec());
+                self.challenged_user = Some(m.response.to_vec());
                 let challenge = b"Please tell me your password";
                 Method::ConnectionSecure(wire::ConnectionSecure { challenge })
                     .write(0, &mut self.core.out);
@@ -82,15 +83,15 @@ impl Session {
             }
             (b"EXTERNAL", Some(user)) => {
                 self.core.user.clone_from(user);
-                let verdict = host.admit(user);
-                self.logged_in(verdict, host);
+                let result = host.authenticate_external(user);
+                self.apply_login_result(result, host);
                 return Ok(());
             }
             _ => {
-                let why = format!("unknown authentication mechanism '{}'", m.mechanism);
-                let text = format!("COMMAND_INVALID - {why}");
-                (self.login_verdict, self.refused_login) = (Some(false), Some(why));
-                return Err(Fault::Connection(COMMAND_INVALID, text));
+                let reason = format!("unknown authentication mechanism '{}'", m.mechanism);
+                let text = format!("COMMAND_INVALID - {reason}");
+                (self.login_succeeded, self.refused_login) = (Some(false), Some(reason));
+                return Err(ProtocolError::Connection(COMMAND_INVALID, text));
             }
         };
         self.log_in(credentials, host);
@@ -98,7 +99,7 @@ impl Session {
     }
 
     pub(crate) fn secure_ok(&mut self, response: &[u8], host: &mut impl Host) {
-        let user = self.challenged.take();
+        let user = self.challenged_user.take();
         self.log_in(
             user.as_deref()
                 .zip(response.strip_prefix(b"My password is ")),
@@ -108,29 +109,29 @@ impl Session {
 
     fn log_in(&mut self, credentials: Option<(&[u8], &[u8])>, host: &mut impl Host) {
         let Some((user, password)) = credentials else {
-            let why = format!("malformed response for mechanism {}", self.mechanism);
-            return self.logged_in(Err(why), host);
+            let reason = format!("malformed response for mechanism {}", self.mechanism);
+            return self.apply_login_result(Err(reason), host);
         };
         // A name that a client makes up must not fill the log.
         let shown = &user[..user.len().min(USER_BYTES_MAX)];
         self.core.user = String::from_utf8_lossy(shown).into_owned();
         if shown.len() < user.len() {
-            let why = format!(
+            let reason = format!(
                 "the user's name has {} bytes: nobody's is so long",
                 user.len()
             );
-            return self.logged_in(Err(why), host);
+            return self.apply_login_result(Err(reason), host);
         }
         self.phase = Phase::Login;
-        if let Some(verdict) = host.authenticate(user, password) {
-            self.login_checked(verdict, host);
+        if let Some(result) = host.authenticate(user, password) {
+            self.complete_login(result, host);
         }
     }
 
     /// The host's verdict on a login that took time; the error is for the log. Then go on with [`Session::input`].
-    pub fn login_checked(&mut self, verdict: Result<(), String>, host: &mut impl Host) {
+    pub fn complete_login(&mut self, result: Result<(), String>, host: &mut impl Host) {
         if self.phase == Phase::Login {
-            self.logged_in(verdict, host);
+            self.apply_login_result(result, host);
         }
     }
 
@@ -140,10 +141,10 @@ impl Session {
         if self.core.user != user {
             return;
         }
-        let why = format!("user '{user}' is deleted");
+        let reason = format!("user '{user}' is deleted");
         match self.phase {
-            Phase::Login => self.logged_in(Err(why), host),
-            Phase::TuneOk | Phase::Open | Phase::Running => self.force_close(&why, host),
+            Phase::Login => self.apply_login_result(Err(reason), host),
+            Phase::TuneOk | Phase::Open | Phase::Running => self.force_close(&reason, host),
             // Nobody has logged in, or the session ends already.
             Phase::Header | Phase::StartOk | Phase::Ending | Phase::Closing | Phase::Closed => {}
         }
@@ -157,9 +158,9 @@ impl Session {
     }
 
     /// Goes on to tuning, or refuses the login as far as the client understands that.
-    fn logged_in(&mut self, verdict: Result<(), String>, host: &mut impl Host) {
-        self.login_verdict = Some(verdict.is_ok());
-        match verdict {
+    fn apply_login_result(&mut self, result: Result<(), String>, host: &mut impl Host) {
+        self.login_succeeded = Some(result.is_ok());
+        match result {
             Ok(()) => {
                 let tune = wire::ConnectionTune {
                     channel_max: self.limits.channel_max,
@@ -169,8 +170,8 @@ impl Session {
                 Method::ConnectionTune(tune).write(0, &mut self.core.out);
                 self.phase = Phase::TuneOk;
             }
-            Err(why) => {
-                self.refused_login = Some(why);
+            Err(reason) => {
+                self.refused_login = Some(reason);
                 if self.authentication_failure_close {
                     let text = format!(
                         "ACCESS_REFUSED - Login was refused using authentication mechanism {}. For details see the broker logfile.",
@@ -184,7 +185,7 @@ impl Session {
         }
     }
 
-    pub(crate) fn tune_ok(&mut self, m: &wire::ConnectionTuneOk) -> Result<(), Fault> {
+    pub(crate) fn tune_ok(&mut self, m: &wire::ConnectionTuneOk) -> Result<(), ProtocolError> {
         check_tuned(
             "channel_max",
             u32::from(m.channel_max),
@@ -208,7 +209,7 @@ impl Session {
         &mut self,
         m: &wire::ConnectionOpen<'_>,
         host: &mut impl Host,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ProtocolError> {
         let vhost = m.virtual_host.as_str()?;
         host.open_vhost(&self.core.user, vhost)
             .map_err(|r| Refusal::new(NOT_ALLOWED, r.text))?;
@@ -220,9 +221,9 @@ impl Session {
 }
 
 /// Checks one tuned value against what was offered: 0 means no limit on both sides.
-fn check_tuned(name: &str, value: u32, least: u32, offered: u32) -> Result<(), Fault> {
-    let text = if value != 0 && value < least {
-        format!("negotiated {name} = {value} is lower than the minimum allowed value ({least})")
+fn check_tuned(name: &str, value: u32, minimum: u32, offered: u32) -> Result<(), ProtocolError> {
+    let text = if value != 0 && value < minimum {
+        format!("negotiated {name} = {value} is lower than the minimum allowed value ({minimum})")
     } else if offered != 0 && (value == 0 || value > offered) {
         let value = if value == 0 {
             "no limit (0)".to_owned()
@@ -236,7 +237,7 @@ fn check_tuned(name: &str, value: u32, least: u32, offered: u32) -> Result<(), F
     Err(Refusal::new(NOT_ALLOWED, text).into())
 }
 
-fn server_properties(identity: &Identity) -> OwnedTable {
+fn server_properties(identity: &ServerIdentity) -> OwnedTable {
     let mut capabilities = OwnedTable::default();
     for name in [
         "publisher_confirms",

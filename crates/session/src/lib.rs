@@ -30,9 +30,9 @@ mod transaction;
 mod unacked;
 
 pub use connection::{Phase, Session};
-pub use consumers::Delivered;
-pub use host::{Check, Got, Host, Publish, Published, Reply, Request};
-pub use offer::{Identity, Limits};
+pub use consumers::ConsumerDelivery;
+pub use host::{DeclareCheck, GetDelivery, Host, HostReply, HostRequest, Publish, PublishStatus};
+pub use offer::{Limits, ServerIdentity};
 pub use publish::{check_properties, check_size};
 pub use reply_to::{REPLY_TO, with_reply_address};
 pub use stats::{ChannelStatus, ConsumerStatus, MessageCounts};
@@ -42,14 +42,14 @@ use warren_protocol::{DecodeError, is_connection_error, reply_name};
 
 /// Why a frame cannot be accepted; the connection adds which method it was.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Fault {
+pub(crate) enum ProtocolError {
     /// Closes the channel.
     Channel(u16, String),
     /// Closes the connection.
     Connection(u16, String),
 }
 
-impl From<Refusal> for Fault {
+impl From<Refusal> for ProtocolError {
     fn from(refusal: Refusal) -> Self {
         let text = format!("{} - {}", reply_name(refusal.code), refusal.text);
         if is_connection_error(refusal.code) {
@@ -60,7 +60,7 @@ impl From<Refusal> for Fault {
     }
 }
 
-impl From<DecodeError> for Fault {
+impl From<DecodeError> for ProtocolError {
     fn from(error: DecodeError) -> Self {
         Refusal::new(error.reply_code(), error.to_string()).into()
     }
@@ -68,11 +68,11 @@ impl From<DecodeError> for Fault {
 
 /// The outcome of handling a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Flow {
+pub(crate) enum FrameOutcome {
     /// It is dealt with.
     Done,
     /// Its channel waits for a reply: keep the frame and try again afterwards.
     Stall,
     /// The host cannot take publishes now: stop reading and try the same bytes again when it can.
-    Later,
+    HostBusy,
 }

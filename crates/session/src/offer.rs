@@ -2,7 +2,7 @@
 
 /// The server's description of itself in connection.start.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub struct ServerIdentity {
     /// Version of RabbitMQ's behaviour that clients may count on: some, kombu among them, choose by product and version.
     pub compatible_version: String,
     /// Warren's own version.

@@ -1,12 +1,12 @@
 //! Publishing: joining method, header and body, checking what a publish may carry, and telling the client what became of it.
 //!
-//! Two ways in: [`whole_publish`] finds all frames of a publish side by side in the read buffer, which is the usual case and copies nothing;
-//! otherwise [`Content`] collects it frame by frame.
+//! Two ways in: [`parse_complete_publish`] finds all frames of a publish side by side in the read buffer, which is the usual case and copies nothing;
+//! otherwise [`PartialPublish`] collects it frame by frame.
 
-use crate::channel::{Channel, State, unexpected};
-use crate::connection::Core;
+use crate::channel::{Channel, ChannelState, unexpected};
+use crate::connection::SessionCore;
 use crate::reply_to::with_reply_address;
-use crate::{Fault, Flow, Host, Publish, Published};
+use crate::{FrameOutcome, Host, ProtocolError, Publish, PublishStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use warren_model::Refusal;
@@ -18,17 +18,17 @@ use warren_protocol::{
 
 /// A publish that is arriving in pieces.
 #[derive(Debug)]
-pub(crate) struct Content {
+pub(crate) struct PartialPublish {
     exchange: Vec<u8>,
     routing_key: Vec<u8>,
     mandatory: bool,
     /// From the header frame on.
-    arriving: Option<Arriving>,
+    received: Option<ReceivedContent>,
 }
 
-impl Content {
-    pub(crate) fn expects_but_got_method(&self) -> &'static str {
-        match self.arriving {
+impl PartialPublish {
+    pub(crate) fn unexpected_method_text(&self) -> &'static str {
+        match self.received {
             None => "expected content header for class 60, got non content header frame instead",
             Some(_) => "expected content body, got non content body frame instead",
         }
@@ -36,15 +36,15 @@ impl Content {
 }
 
 #[derive(Debug)]
-struct Arriving {
+struct ReceivedContent {
     properties: Vec<u8>,
     body: Vec<u8>,
     size: u64,
-    unfinished: Unfinished,
+    unfinished: BufferedBytes,
 }
 
-impl Arriving {
-    fn count(&mut self) {
+impl ReceivedContent {
+    fn update_buffered_bytes(&mut self) {
         self.unfinished.set(self.properties.len() + self.body.len());
     }
 }
@@ -52,15 +52,15 @@ impl Arriving {
 /// Bytes of an unfinished publish or of a transaction, which count among those of the whole session
 /// until this is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Unfinished {
-    of_session: Arc<AtomicU64>,
+pub(crate) struct BufferedBytes {
+    session_total: Arc<AtomicU64>,
     bytes: u64,
 }
 
-impl Unfinished {
-    pub(crate) fn of(core: &Core) -> Self {
+impl BufferedBytes {
+    pub(crate) fn new(core: &SessionCore) -> Self {
         Self {
-            of_session: core.unfinished.clone(),
+            session_total: core.unfinished.clone(),
             bytes: 0,
         }
     }
@@ -73,19 +73,19 @@ impl Unfinished {
         let (before, now) = (self.bytes, bytes as u64);
         self.bytes = now;
         // Wraps around where it has become less.
-        self.of_session
+        self.session_total
             .fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for BufferedBytes {
     fn drop(&mut self) {
         self.set(0);
     }
 }
 
 /// A publish whose parts are all there.
-pub(crate) struct Whole<'a> {
+pub(crate) struct CompletePublish<'a> {
     exchange: &'a [u8],
     routing_key: &'a [u8],
     pub(crate) mandatory: bool,
@@ -93,13 +93,13 @@ pub(crate) struct Whole<'a> {
     body: &'a [u8],
 }
 
-impl Whole<'_> {
+impl CompletePublish<'_> {
     pub(crate) fn len(&self) -> usize {
         self.exchange.len() + self.routing_key.len() + self.properties.len() + self.body.len()
     }
 
     /// Writes basic.return with the message, without its blind copies.
-    pub(crate) fn give_back(&self, channel: u16, frame_max: u32, out: &mut Vec<u8>) {
+    pub(crate) fn write_return(&self, channel: u16, frame_max: u32, out: &mut Vec<u8>) {
         let method = BasicReturn {
             reply_code: NO_ROUTE,
             reply_text: ShortStr::from_static("NO_ROUTE"),
@@ -121,18 +121,18 @@ impl Whole<'_> {
 }
 
 /// The end of a connection whose publish can neither be routed nor nacked.
-pub(crate) fn unavailable(why: &str) -> Fault {
-    Refusal::new(warren_protocol::CONNECTION_FORCED, why).into()
+pub(crate) fn unavailable(reason: &str) -> ProtocolError {
+    Refusal::new(warren_protocol::CONNECTION_FORCED, reason).into()
 }
 
 /// The publish at the front of `buf`, and its length in bytes, if it starts there, is whole, and
 /// its body is in one frame. Errors in a publish are for the other way to find out.
 #[inline]
-pub(crate) fn whole_publish(
+pub(crate) fn parse_complete_publish(
     buf: &[u8],
     limit: u32,
     message_max: u64,
-) -> Option<(u16, Whole<'_>, usize)> {
+) -> Option<(u16, CompletePublish<'_>, usize)> {
     // Type, channel, size, class 60, method 40.
     if buf.len() < 11 || buf[0] != 1 || buf[7..11] != [0, 60, 0, 40] {
         return None;
@@ -141,7 +141,7 @@ pub(crate) fn whole_publish(
     let Method::BasicPublish(publish) = Method::decode(method.payload).ok()? else {
         return None;
     };
-    if publish.immediate || !publish.exchange.is_text() || !publish.routing_key.is_text() {
+    if publish.immediate || !publish.exchange.is_utf8() || !publish.routing_key.is_utf8() {
         return None;
     }
     let mut end = method.payload.len() + FRAME_OVERHEAD;
@@ -166,59 +166,62 @@ pub(crate) fn whole_publish(
         body = body_frame.payload;
         end += body.len() + FRAME_OVERHEAD;
     }
-    let whole = Whole {
+    let message = CompletePublish {
         exchange: publish.exchange.as_bytes(),
         routing_key: publish.routing_key.as_bytes(),
         mandatory: publish.mandatory,
         properties: header.properties,
         body,
     };
-    Some((method.channel, whole, end))
+    Some((method.channel, message, end))
 }
 
 impl Channel {
     /// True if a publish may be handed on as soon as it is there.
     #[inline]
-    pub(crate) fn takes_publishes(&self) -> bool {
-        self.state == State::Open
+    pub(crate) fn is_ready_for_publish(&self) -> bool {
+        self.state == ChannelState::Open
             && self.pending.is_empty()
             && self.backlog.is_empty()
             && self.content.is_none()
     }
 
-    pub(crate) fn begin_publish(&mut self, publish: &BasicPublish<'_>) -> Result<Flow, Fault> {
+    pub(crate) fn begin_publish(
+        &mut self,
+        publish: &BasicPublish<'_>,
+    ) -> Result<FrameOutcome, ProtocolError> {
         if publish.immediate {
-            return Err(Fault::Connection(
+            return Err(ProtocolError::Connection(
                 NOT_IMPLEMENTED,
                 "NOT_IMPLEMENTED - immediate=true".into(),
             ));
         }
         publish.exchange.as_str()?;
         publish.routing_key.as_str()?;
-        self.content = Some(Box::new(Content {
+        self.content = Some(Box::new(PartialPublish {
             exchange: publish.exchange.as_bytes().to_vec(),
             routing_key: publish.routing_key.as_bytes().to_vec(),
             mandatory: publish.mandatory,
-            arriving: None,
+            received: None,
         }));
-        Ok(Flow::Done)
+        Ok(FrameOutcome::Done)
     }
 
     pub(crate) fn content_header(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         payload: &[u8],
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if !self.pending.is_empty() {
-            return Ok(Flow::Stall);
+            return Ok(FrameOutcome::Stall);
         }
         let Some(content) = &mut self.content else {
             return Err(unexpected(
                 "expected method frame, got non method frame instead",
             ));
         };
-        if content.arriving.is_some() {
+        if content.received.is_some() {
             return Err(unexpected(
                 "expected content body, got non content body frame instead",
             ));
@@ -236,91 +239,91 @@ impl Channel {
                 .finish_content(core, header.properties, Vec::new(), host)
                 .map(|(flow, _)| flow);
         }
-        if !host.has_room() {
-            return Ok(Flow::Later);
+        if !host.can_buffer_content() {
+            return Ok(FrameOutcome::HostBusy);
         }
         // The memory for a body is taken as it arrives, never as it is announced.
-        let mut arriving = Arriving {
+        let mut received = ReceivedContent {
             properties: header.properties.to_vec(),
             body: Vec::with_capacity(header.body_size.min(64 * 1024) as usize),
             size: header.body_size,
-            unfinished: Unfinished::of(core),
+            unfinished: BufferedBytes::new(core),
         };
-        arriving.count();
-        content.arriving = Some(arriving);
-        Ok(Flow::Done)
+        received.update_buffered_bytes();
+        content.received = Some(received);
+        Ok(FrameOutcome::Done)
     }
 
     pub(crate) fn content_body(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         payload: &[u8],
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if !self.pending.is_empty() {
-            return Ok(Flow::Stall);
+            return Ok(FrameOutcome::Stall);
         }
         let Some(content) = &mut self.content else {
             return Err(unexpected(
                 "expected method frame, got non method frame instead",
             ));
         };
-        let Some(arriving) = &mut content.arriving else {
+        let Some(received) = &mut content.received else {
             return Err(unexpected(
                 "expected content header for class 60, got non content header frame instead",
             ));
         };
-        let before = arriving.body.len();
-        if (before + payload.len()) as u64 > arriving.size {
+        let before = received.body.len();
+        if (before + payload.len()) as u64 > received.size {
             return Err(unexpected(&format!(
                 "content body is larger than the {} bytes that its header announced",
-                arriving.size
+                received.size
             )));
         }
-        if !host.has_room() {
-            return Ok(Flow::Later);
+        if !host.can_buffer_content() {
+            return Ok(FrameOutcome::HostBusy);
         }
-        arriving.body.extend_from_slice(payload);
-        arriving.count();
-        if (arriving.body.len() as u64) < arriving.size {
-            return Ok(Flow::Done);
+        received.body.extend_from_slice(payload);
+        received.update_buffered_bytes();
+        if (received.body.len() as u64) < received.size {
+            return Ok(FrameOutcome::Done);
         }
         let (properties, body) = (
-            std::mem::take(&mut arriving.properties),
-            std::mem::take(&mut arriving.body),
+            std::mem::take(&mut received.properties),
+            std::mem::take(&mut received.body),
         );
         let (flow, body) = self.finish_content(core, &properties, body, host)?;
-        if flow == Flow::Later
-            && let Some(arriving) = self.content.as_mut().and_then(|c| c.arriving.as_mut())
+        if flow == FrameOutcome::HostBusy
+            && let Some(received) = self.content.as_mut().and_then(|c| c.received.as_mut())
         {
             // The same frame comes again.
-            arriving.properties = properties;
-            arriving.body = body;
-            arriving.body.truncate(before);
-            arriving.count();
+            received.properties = properties;
+            received.body = body;
+            received.body.truncate(before);
+            received.update_buffered_bytes();
         }
         Ok(flow)
     }
 
     fn finish_content(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         properties: &[u8],
         body: Vec<u8>,
         host: &mut impl Host,
-    ) -> Result<(Flow, Vec<u8>), Fault> {
+    ) -> Result<(FrameOutcome, Vec<u8>), ProtocolError> {
         let Some(content) = self.content.take() else {
-            return Ok((Flow::Done, body));
+            return Ok((FrameOutcome::Done, body));
         };
-        let whole = Whole {
+        let message = CompletePublish {
             exchange: &content.exchange,
             routing_key: &content.routing_key,
             mandatory: content.mandatory,
             properties,
             body: &body,
         };
-        let flow = self.accept(core, &whole, host)?;
-        if flow == Flow::Later {
+        let flow = self.accept_publish(core, &message, host)?;
+        if flow == FrameOutcome::HostBusy {
             self.content = Some(content);
         }
         Ok((flow, body))
@@ -328,61 +331,61 @@ impl Channel {
 
     /// Checks a publish and hands it to the host.
     #[inline]
-    pub(crate) fn accept(
+    pub(crate) fn accept_publish(
         &mut self,
-        core: &mut Core,
-        whole: &Whole<'_>,
+        core: &mut SessionCore,
+        message: &CompletePublish<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
-        check_properties(whole.properties, &core.user, || host.may_impersonate())?;
-        let addressed = with_reply_address(whole.properties, self.reply_address())?;
+    ) -> Result<FrameOutcome, ProtocolError> {
+        check_properties(message.properties, &core.user, || host.may_impersonate())?;
+        let addressed = with_reply_address(message.properties, self.reply_address())?;
         let sequence = self.confirms.as_ref().map(|c| c.next());
         let publish = Publish {
             channel: self.number,
             sequence,
-            exchange: whole.exchange,
-            routing_key: whole.routing_key,
-            properties: addressed.as_deref().unwrap_or(whole.properties),
-            body: whole.body,
+            exchange: message.exchange,
+            routing_key: message.routing_key,
+            properties: addressed.as_deref().unwrap_or(message.properties),
+            body: message.body,
         };
         if let Some(transaction) = &mut self.transaction {
-            return transaction.stage(core, whole, &publish, host);
+            return transaction.stage(core, message, &publish, host);
         }
         match host.publish(&publish) {
-            Published::Routed(outcomes) => {
+            PublishStatus::Routed(outcomes) => {
                 self.count(core, |counts| counts.publish += 1);
                 if let Some(confirms) = &mut self.confirms {
                     confirms.push(outcomes);
                 }
             }
-            Published::Unroutable => {
+            PublishStatus::Unroutable => {
                 self.count(core, |counts| counts.publish += 1);
-                if whole.mandatory {
+                if message.mandatory {
                     self.count(core, |counts| counts.return_unroutable += 1);
-                    whole.give_back(self.number, core.frame_max, &mut core.out);
+                    message.write_return(self.number, core.frame_max, &mut core.out);
                 } else {
                     self.count(core, |counts| counts.drop_unroutable += 1);
                 }
                 if let Some(confirms) = &mut self.confirms {
                     confirms.push(0);
-                    self.confirm_soon(core);
+                    self.schedule_confirm_flush(core);
                 }
             }
-            Published::Refused(refusal) => return Err(refusal.into()),
-            Published::Later => return Ok(Flow::Later),
-            Published::Unavailable(why) => match &mut self.confirms {
+            PublishStatus::Refused(refusal) => return Err(refusal.into()),
+            PublishStatus::Busy => return Ok(FrameOutcome::HostBusy),
+            PublishStatus::Unavailable(reason) => match &mut self.confirms {
                 Some(confirms) => {
                     confirms.push_failed();
-                    self.confirm_soon(core);
+                    self.schedule_confirm_flush(core);
                 }
-                None => return Err(unavailable(&why)),
+                None => return Err(unavailable(&reason)),
             },
         }
-        Ok(Flow::Done)
+        Ok(FrameOutcome::Done)
     }
 
     /// Lists the channel for the next flush of confirms.
-    pub(crate) fn confirm_soon(&mut self, core: &mut Core) {
+    pub(crate) fn schedule_confirm_flush(&mut self, core: &mut SessionCore) {
         if !self.dirty {
             self.dirty = true;
             core.dirty.push(self.number);

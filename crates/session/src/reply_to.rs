@@ -7,10 +7,10 @@
 
 use crate::basic::short;
 use crate::channel::Channel;
-use crate::connection::{Core, Session};
+use crate::connection::{Session, SessionCore};
 use crate::consumers::ConsumerEntry;
-use crate::requests::{Class, Waiting};
-use crate::{Fault, Flow, Host, Request};
+use crate::requests::{Continuation, PipelineClass};
+use crate::{FrameOutcome, Host, HostRequest, ProtocolError};
 use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::{Properties, property_flags, write_deliver};
@@ -26,7 +26,7 @@ pub(crate) struct ReplyConsumer {
 }
 
 /// Whether a name has the form of an address.
-pub(crate) fn is_address(name: &str) -> bool {
+pub(crate) fn is_reply_address(name: &str) -> bool {
     name.strip_prefix(REPLY_TO)
         .is_some_and(|rest| rest.starts_with('.'))
 }
@@ -40,11 +40,11 @@ pub fn with_reply_address(raw: &[u8], address: Option<&str>) -> Result<Option<Ve
     if !property_flags(raw).is_ok_and(|flags| flags.has_reply_to()) {
         return Ok(None);
     }
-    let asks = |p: &Properties<'_>| {
+    let names_pseudo_queue = |p: &Properties<'_>| {
         p.reply_to
             .is_some_and(|to| to.as_bytes() == REPLY_TO.as_bytes())
     };
-    let Some(properties) = Properties::parse(raw).ok().filter(asks) else {
+    let Some(properties) = Properties::parse(raw).ok().filter(names_pseudo_queue) else {
         return Ok(None);
     };
     let Some(address) = address else {
@@ -71,11 +71,11 @@ impl Channel {
     /// basic.consume of the pseudo-queue, which takes no permission.
     pub(crate) fn consume_replies(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::BasicConsume<'_>,
         tag: &[u8],
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if self.reply_consumer.is_some() {
             return Err(Refusal::precondition_failed("reply consumer already set").into());
         }
@@ -83,13 +83,13 @@ impl Channel {
             return Err(Refusal::precondition_failed("reply consumer cannot acknowledge").into());
         }
         let mut entry = ConsumerEntry::new(self.number, tag.to_vec(), true, false);
-        entry.is_announced = true;
+        entry.consume_ok_sent = true;
         let number = core.add_consumer(entry)?;
         let address = host.open_reply_address(number)?;
         self.reply_consumer = Some(ReplyConsumer { number, address });
         self.tags.insert(tag.to_vec(), number);
         let consumer_tag = short(tag);
-        self.answer(
+        self.write_reply(
             core,
             m.no_wait,
             wire::BasicConsumeOk { consumer_tag }.into(),
@@ -100,13 +100,13 @@ impl Channel {
     /// still there.
     pub(crate) fn declare_reply_queue(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         name: &str,
         no_wait: bool,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if !self.pending.is_empty() {
-            return Ok(Flow::Stall);
+            return Ok(FrameOutcome::Stall);
         }
         if name == REPLY_TO {
             let ok = wire::QueueDeclareOk {
@@ -114,13 +114,13 @@ impl Channel {
                 message_count: 0,
                 consumer_count: 1,
             };
-            return self.answer(core, no_wait, ok.into());
+            return self.write_reply(core, no_wait, ok.into());
         }
-        let waiting = Waiting::Counts(name.to_owned());
-        let request = Request::FindReplyAddress(name.to_owned());
-        self.ask(
+        let waiting = Continuation::Counts(name.to_owned());
+        let request = HostRequest::FindReplyAddress(name.to_owned());
+        self.send_request(
             core,
-            Class::Alone,
+            PipelineClass::Serial,
             (50, 10),
             no_wait,
             waiting,

@@ -3,12 +3,12 @@
 //! Answers are written in the order of the requests, whatever the order in which they come.
 
 use crate::basic::short;
-use crate::channel::{Channel, State};
-use crate::connection::Core;
-use crate::publish::Unfinished;
-use crate::{Check, Fault, Flow, Host, Reply, Request};
+use crate::channel::{Channel, ChannelState};
+use crate::connection::SessionCore;
+use crate::publish::BufferedBytes;
+use crate::{DeclareCheck, FrameOutcome, Host, HostReply, HostRequest, ProtocolError};
 use warren_model::command::DeclareQueue;
-use warren_model::{Command, Outcome, QueueRef, Refusal};
+use warren_model::{Command, CommandOutcome, QueueRef, Refusal};
 use warren_protocol::{
     BasicCancelOk, BasicConsumeOk, Method, QueueDeclareOk, QueueDeleteOk, QueuePurgeOk, ShortStr,
 };
@@ -20,11 +20,11 @@ const PIPELINED_ARGUMENTS_MAX: usize = 4096;
 
 /// The answer that the client is waiting for.
 #[derive(Debug)]
-pub(crate) enum Waiting {
+pub(crate) enum Continuation {
     /// This reply, if the command is done.
-    Declared(Method<'static>),
+    WriteMethod(Method<'static>),
     /// queue.declare-ok.
-    Queue(Box<DeclareQueue>),
+    DeclareQueue(Box<DeclareQueue>),
     /// queue.declare-ok of a queue that exists.
     Counts(String),
     /// The same for a declare that is made after all if the queue expires just then.
@@ -42,36 +42,36 @@ pub(crate) enum Waiting {
     Revoked(u32),
     /// tx.commit-ok. The publishes count as the session's memory until then.
     Committed {
-        _unfinished: Unfinished,
+        _unfinished: BufferedBytes,
     },
-    Got(u32, bool),
+    Get(u32, bool),
 }
 
 /// Requests of one class may follow each other before the first is answered: they cannot change each other's outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Class {
+pub(crate) enum PipelineClass {
     /// queue.bind, unbind, exchange.bind, unbind.
     Binding,
     /// queue.declare of different names.
     Queue,
     /// All else waits its turn.
-    Alone,
+    Serial,
 }
 
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct PendingRequest {
     pub(crate) id: u64,
-    pub(crate) class: Class,
+    pub(crate) class: PipelineClass,
     /// To name in a close.
     pub(crate) method: (u16, u16),
     pub(crate) no_wait: bool,
-    pub(crate) waiting: Waiting,
-    pub(crate) reply: Option<Reply>,
+    pub(crate) continuation: Continuation,
+    pub(crate) reply: Option<HostReply>,
 }
 
-fn declare_anew(command: Box<DeclareQueue>) -> Box<(Waiting, Request)> {
-    let request = Request::Propose(Command::DeclareQueue((*command).clone()));
-    Box::new((Waiting::Queue(command), request))
+fn redeclare(command: Box<DeclareQueue>) -> Box<(Continuation, HostRequest)> {
+    let request = HostRequest::Propose(Command::DeclareQueue((*command).clone()));
+    Box::new((Continuation::DeclareQueue(command), request))
 }
 
 impl Channel {
@@ -80,19 +80,19 @@ impl Channel {
         clippy::wildcard_enum_match_arm,
         reason = "whatever else there is waits its turn"
     )]
-    pub(crate) fn may_overtake(&self, core: &Core, method: &Method<'_>) -> bool {
+    pub(crate) fn can_pipeline(&self, core: &SessionCore, method: &Method<'_>) -> bool {
         let (class, arguments) = match method {
-            Method::QueueBind(m) => (Class::Binding, &m.arguments),
-            Method::QueueUnbind(m) => (Class::Binding, &m.arguments),
-            Method::ExchangeBind(m) => (Class::Binding, &m.arguments),
-            Method::ExchangeUnbind(m) => (Class::Binding, &m.arguments),
+            Method::QueueBind(m) => (PipelineClass::Binding, &m.arguments),
+            Method::QueueUnbind(m) => (PipelineClass::Binding, &m.arguments),
+            Method::ExchangeBind(m) => (PipelineClass::Binding, &m.arguments),
+            Method::ExchangeUnbind(m) => (PipelineClass::Binding, &m.arguments),
             Method::QueueDeclare(m) if !m.passive && !m.queue.as_bytes().is_empty() => {
-                (Class::Queue, &m.arguments)
+                (PipelineClass::Queue, &m.arguments)
             }
             _ => return false,
         };
-        let fits =
-            core.under_way < PIPELINE_MAX && arguments.as_bytes().len() <= PIPELINED_ARGUMENTS_MAX;
+        let fits = core.pending_requests < PIPELINE_MAX
+            && arguments.as_bytes().len() <= PIPELINED_ARGUMENTS_MAX;
         // All that is pending is of one class.
         fits && self.pending.front().is_some_and(|p| p.class == class)
     }
@@ -102,40 +102,40 @@ impl Channel {
         clippy::too_many_arguments,
         reason = "the parts of one request, named at each of its callers"
     )]
-    pub(crate) fn ask(
+    pub(crate) fn send_request(
         &mut self,
-        core: &mut Core,
-        class: Class,
+        core: &mut SessionCore,
+        class: PipelineClass,
         method: (u16, u16),
         no_wait: bool,
-        waiting: Waiting,
-        request: Request,
+        continuation: Continuation,
+        request: HostRequest,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let id = core.next_request();
-        self.pending.push_back(Pending {
+        self.pending.push_back(PendingRequest {
             id,
             class,
             method,
             no_wait,
-            waiting,
+            continuation,
             reply: None,
         });
-        core.under_way += 1;
+        core.pending_requests += 1;
         host.request(self.number, id, request);
-        Ok(Flow::Done)
+        Ok(FrameOutcome::Done)
     }
 
     /// An answer has come: writes it, and those that waited for it. A fault names its method.
-    pub(crate) fn answered(
+    pub(crate) fn handle_reply(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         id: u64,
-        reply: Reply,
+        reply: HostReply,
         host: &mut impl Host,
-    ) -> Result<(), (Fault, (u16, u16))> {
-        if self.state == State::Closing {
-            self.fenced(core, id);
+    ) -> Result<(), (ProtocolError, (u16, u16))> {
+        if self.state == ChannelState::Closing {
+            self.handle_fence_reply(core, id);
             return Ok(());
         }
         let Some(entry) = self.pending.iter_mut().find(|p| p.id == id) else {
@@ -143,58 +143,58 @@ impl Channel {
         };
         entry.reply = Some(reply);
         while self.pending.front().is_some_and(|p| p.reply.is_some()) {
-            let Some(Pending {
+            let Some(PendingRequest {
                 method,
                 no_wait,
-                waiting,
+                continuation,
                 reply: Some(reply),
                 ..
             }) = self.pending.pop_front()
             else {
                 break;
             };
-            core.under_way -= 1;
+            core.pending_requests -= 1;
             if let Some(request) = self
-                .finish(core, waiting, no_wait, reply, host)
+                .complete_request(core, continuation, no_wait, reply, host)
                 .map_err(|fault| (fault, method))?
             {
-                let (waiting, request) = *request;
+                let (continuation, request) = *request;
                 let id = core.next_request();
-                core.under_way += 1;
+                core.pending_requests += 1;
                 let class = if self.pending.is_empty() {
-                    Class::Alone
+                    PipelineClass::Serial
                 } else {
-                    Class::Queue
+                    PipelineClass::Queue
                 };
-                if let (Waiting::Queue(command), true) =
-                    (&waiting, matches!(request, Request::Propose(_)))
+                if let (Continuation::DeclareQueue(command), true) =
+                    (&continuation, matches!(request, HostRequest::Propose(_)))
                 {
                     // The node that was to hold the queue went down meanwhile: choose anew.
-                    let place = host.choose_place(command);
+                    let location = host.choose_queue_location(command);
                     let command = DeclareQueue {
-                        place,
+                        location,
                         ..(**command).clone()
                     };
-                    self.pending.push_front(Pending {
+                    self.pending.push_front(PendingRequest {
                         id,
-                        class: Class::Queue,
+                        class: PipelineClass::Queue,
                         method,
                         no_wait,
-                        waiting: Waiting::Queue(Box::new(command.clone())),
+                        continuation: Continuation::DeclareQueue(Box::new(command.clone())),
                         reply: None,
                     });
                     host.request(
                         self.number,
                         id,
-                        Request::Propose(Command::DeclareQueue(command)),
+                        HostRequest::Propose(Command::DeclareQueue(command)),
                     );
                 } else {
-                    self.pending.push_front(Pending {
+                    self.pending.push_front(PendingRequest {
                         id,
                         class,
                         method,
                         no_wait,
-                        waiting,
+                        continuation,
                         reply: None,
                     });
                     host.request(self.number, id, request);
@@ -205,46 +205,49 @@ impl Channel {
     }
 
     /// Writes one answer; or says what must be asked first.
-    fn finish(
+    fn complete_request(
         &mut self,
-        core: &mut Core,
-        waiting: Waiting,
+        core: &mut SessionCore,
+        continuation: Continuation,
         no_wait: bool,
-        reply: Reply,
+        reply: HostReply,
         host: &mut impl Host,
-    ) -> Result<Option<Box<(Waiting, Request)>>, Fault> {
-        if let Waiting::Committed { .. } = waiting {
+    ) -> Result<Option<Box<(Continuation, HostRequest)>>, ProtocolError> {
+        if let Continuation::Committed { .. } = continuation {
             // The rest of a transaction stays done if a queue has refused its part.
             self.settle_committed(core, host);
         }
-        let waiting = if let Waiting::Redeclared(command) = waiting {
-            if matches!(&reply, Reply::Refused(why) if *why == Refusal::deleted_meanwhile()) {
-                return Ok(Some(declare_anew(command)));
+        let continuation = if let Continuation::Redeclared(command) = continuation {
+            if matches!(&reply, HostReply::Refused(why) if *why == Refusal::queue_deleted()) {
+                return Ok(Some(redeclare(command)));
             }
-            Waiting::Counts(command.name)
+            Continuation::Counts(command.name)
         } else {
-            waiting
+            continuation
         };
-        if let Reply::Refused(refusal) | Reply::Outcome(Outcome::Refused(refusal)) = reply {
-            if let Waiting::Consumer(number) = waiting {
+        if let HostReply::Refused(refusal) | HostReply::Outcome(CommandOutcome::Refused(refusal)) =
+            reply
+        {
+            if let Continuation::Consumer(number) = continuation {
                 core.consumers.remove(&number);
                 self.tags.retain(|_, n| *n != number);
             }
             return Err(refusal.into());
         }
-        match (waiting, reply) {
-            (Waiting::Declared(method), Reply::Outcome(Outcome::Done | Outcome::Queue { .. })) => {
-                self.answer(core, no_wait, method)?
-            }
-            (Waiting::Queue(command), Reply::Outcome(Outcome::Retry)) => {
-                return Ok(Some(declare_anew(command)));
+        match (continuation, reply) {
+            (
+                Continuation::WriteMethod(method),
+                HostReply::Outcome(CommandOutcome::Done | CommandOutcome::Queue { .. }),
+            ) => self.write_reply(core, no_wait, method)?,
+            (Continuation::DeclareQueue(command), HostReply::Outcome(CommandOutcome::Retry)) => {
+                return Ok(Some(redeclare(command)));
             }
             (
-                Waiting::Queue(command),
-                Reply::Outcome(Outcome::Queue {
+                Continuation::DeclareQueue(command),
+                HostReply::Outcome(CommandOutcome::Queue {
                     created: false,
                     id,
-                    place,
+                    location: place,
                 }),
             ) => {
                 self.last_queue = Some(command.name.clone());
@@ -252,33 +255,40 @@ impl Channel {
                     return Ok(None);
                 }
                 return Ok(Some(Box::new((
-                    Waiting::Redeclared(command),
-                    Request::Count(QueueRef { id, place }),
+                    Continuation::Redeclared(command),
+                    HostRequest::Count(QueueRef {
+                        id,
+                        location: place,
+                    }),
                 ))));
             }
-            (Waiting::Locked(command), Reply::Done) => {
-                if let Check::Refused(refusal) = host.check_queue(&command) {
+            (Continuation::Locked(command), HostReply::Done) => {
+                if let DeclareCheck::Refused(refusal) = host.check_queue(&command) {
                     return Err(refusal.into());
                 }
-                return Ok(Some(declare_anew(command)));
+                return Ok(Some(redeclare(command)));
             }
-            (Waiting::Barrier(name, queue), Reply::Outcome(Outcome::Done)) => {
-                let (waiting, request) = (Waiting::Counts(name), Request::Count(queue));
-                return Ok(Some(Box::new((waiting, request))));
+            (Continuation::Barrier(name, queue), HostReply::Outcome(CommandOutcome::Done)) => {
+                let (continuation, request) =
+                    (Continuation::Counts(name), HostRequest::Count(queue));
+                return Ok(Some(Box::new((continuation, request))));
             }
-            (Waiting::Queue(command), Reply::Outcome(Outcome::Queue { .. } | Outcome::Done)) => {
+            (
+                Continuation::DeclareQueue(command),
+                HostReply::Outcome(CommandOutcome::Queue { .. } | CommandOutcome::Done),
+            ) => {
                 let ok = QueueDeclareOk {
                     queue: ShortStr::truncated(&command.name),
                     message_count: 0,
                     consumer_count: 0,
                 };
-                let flow = self.answer(core, no_wait, Method::QueueDeclareOk(ok))?;
+                let flow = self.write_reply(core, no_wait, Method::QueueDeclareOk(ok))?;
                 self.last_queue = Some(command.name);
                 flow
             }
             (
-                Waiting::Counts(name),
-                Reply::Counts {
+                Continuation::Counts(name),
+                HostReply::Counts {
                     messages,
                     consumers,
                 },
@@ -288,32 +298,32 @@ impl Channel {
                     message_count: clamp(messages),
                     consumer_count: consumers,
                 };
-                self.answer(core, no_wait, Method::QueueDeclareOk(ok))?
+                self.write_reply(core, no_wait, Method::QueueDeclareOk(ok))?
             }
-            (Waiting::Deleted(lost), Reply::Counted(n)) => {
+            (Continuation::Deleted(lost), HostReply::MessageCount(n)) => {
                 let ok = QueueDeleteOk {
                     message_count: clamp(n),
                 };
-                let flow = self.answer(core, no_wait, Method::QueueDeleteOk(ok))?;
+                let flow = self.write_reply(core, no_wait, Method::QueueDeleteOk(ok))?;
                 for consumer in lost {
                     self.cancel_by_server(core, consumer, host);
                 }
                 flow
             }
-            (Waiting::Purged, Reply::Counted(n)) => self.answer(
+            (Continuation::Purged, HostReply::MessageCount(n)) => self.write_reply(
                 core,
                 no_wait,
                 Method::QueuePurgeOk(QueuePurgeOk {
                     message_count: clamp(n),
                 }),
             )?,
-            (Waiting::Consumer(number), Reply::Done) => {
+            (Continuation::Consumer(number), HostReply::Done) => {
                 let Some(entry) = core.consumers.get_mut(&number) else {
                     return Ok(None);
                 };
-                entry.is_announced = true;
-                let (tag, lost) = (entry.tag.clone(), entry.lost);
-                let flow = self.answer(
+                entry.consume_ok_sent = true;
+                let (tag, lost) = (entry.tag.clone(), entry.queue_lost);
+                let flow = self.write_reply(
                     core,
                     no_wait,
                     Method::BasicConsumeOk(BasicConsumeOk {
@@ -325,9 +335,9 @@ impl Channel {
                 }
                 flow
             }
-            (Waiting::Cancelled(tag, number), Reply::Done) => {
-                core.consumer_gone(number, &mut self.shared, host);
-                self.answer(
+            (Continuation::Cancelled(tag, number), HostReply::Done) => {
+                core.deactivate_consumer(number, &mut self.global_prefetch, host);
+                self.write_reply(
                     core,
                     no_wait,
                     Method::BasicCancelOk(BasicCancelOk {
@@ -335,23 +345,23 @@ impl Channel {
                     }),
                 )?
             }
-            (Waiting::Revoked(number), Reply::Done) => {
+            (Continuation::Revoked(number), HostReply::Done) => {
                 self.cancel_by_server(core, number, host);
-                Flow::Done
+                FrameOutcome::Done
             }
-            (Waiting::Committed { .. }, Reply::Done) => {
-                self.answer(core, false, Method::TxCommitOk)?
+            (Continuation::Committed { .. }, HostReply::Done) => {
+                self.write_reply(core, false, Method::TxCommitOk)?
             }
-            (Waiting::Got(..), Reply::Empty) => {
+            (Continuation::Get(..), HostReply::Empty) => {
                 self.count(core, |counts| counts.get_empty += 1);
-                self.answer(core, false, Method::BasicGetEmpty)?
+                self.write_reply(core, false, Method::BasicGetEmpty)?
             }
-            // `Session::got` has written get-ok.
-            (Waiting::Got(..), Reply::Done) => Flow::Done,
-            (waiting, reply) => {
+            // `Session::deliver_get` has written get-ok.
+            (Continuation::Get(..), HostReply::Done) => FrameOutcome::Done,
+            (continuation, reply) => {
                 return Err(Refusal::new(
                     warren_protocol::INTERNAL_ERROR,
-                    format!("answer {reply:?} does not fit request {waiting:?}"),
+                    format!("answer {reply:?} does not fit request {continuation:?}"),
                 )
                 .into());
             }

@@ -5,18 +5,29 @@
 //! whose queues it may no longer read. They keep what they hold.
 
 use crate::connection::Session;
-use crate::requests::{Class, Waiting};
-use crate::{Fault, Host, Request};
+use crate::requests::{Continuation, PipelineClass};
+use crate::{Host, HostRequest, ProtocolError};
 use warren_protocol::Method;
 
 impl Session {
-    pub(crate) fn update_secret(&mut self, host: &mut impl Host) -> Result<(), Fault> {
+    pub(crate) fn update_secret(&mut self, host: &mut impl Host) -> Result<(), ProtocolError> {
         let core = &mut self.core;
         for consumer in host.review_access()? {
-            let entry = core.consumers.get(&consumer).filter(|e| e.is_announced);
+            let entry = core.consumers.get(&consumer).filter(|e| e.consume_ok_sent);
             if let Some(channel) = entry.and_then(|e| self.channels.get_mut(e.channel)) {
-                let (waiting, request) = (Waiting::Revoked(consumer), Request::Cancel { consumer });
-                channel.ask(core, Class::Alone, (0, 0), true, waiting, request, host)?;
+                let (waiting, request) = (
+                    Continuation::Revoked(consumer),
+                    HostRequest::Cancel { consumer },
+                );
+                channel.send_request(
+                    core,
+                    PipelineClass::Serial,
+                    (0, 0),
+                    true,
+                    waiting,
+                    request,
+                    host,
+                )?;
             }
         }
         Method::ConnectionUpdateSecretOk.write(0, &mut core.out);

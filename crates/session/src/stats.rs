@@ -1,9 +1,9 @@
 //! A session's statistics: counts of what its channels did, and how they stand.
 //!
-//! Counts only grow. Rates are the host's affair, which has a clock: now and then it calls [`Session::mark`], and each channel then remembers its counts
+//! Counts only grow. Rates are the host's affair, which has a clock: now and then it calls [`Session::sample_counts`], and each channel then remembers its counts
 //! of the last two marks to tell a rate by.
 
-use crate::channel::State;
+use crate::channel::ChannelState;
 use crate::connection::Session;
 use std::ops::{AddAssign, Sub};
 use std::sync::atomic::Ordering;
@@ -53,26 +53,26 @@ impl MessageCounts {
         ]
     }
 
-    fn each(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
+    fn zip_with(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
         Self {
-            publish: with(self.publish, other.publish),
-            confirm: with(self.confirm, other.confirm),
-            return_unroutable: with(self.return_unroutable, other.return_unroutable),
-            drop_unroutable: with(self.drop_unroutable, other.drop_unroutable),
-            deliver: with(self.deliver, other.deliver),
-            deliver_no_ack: with(self.deliver_no_ack, other.deliver_no_ack),
-            get: with(self.get, other.get),
-            get_no_ack: with(self.get_no_ack, other.get_no_ack),
-            get_empty: with(self.get_empty, other.get_empty),
-            redeliver: with(self.redeliver, other.redeliver),
-            ack: with(self.ack, other.ack),
+            publish: combine(self.publish, other.publish),
+            confirm: combine(self.confirm, other.confirm),
+            return_unroutable: combine(self.return_unroutable, other.return_unroutable),
+            drop_unroutable: combine(self.drop_unroutable, other.drop_unroutable),
+            deliver: combine(self.deliver, other.deliver),
+            deliver_no_ack: combine(self.deliver_no_ack, other.deliver_no_ack),
+            get: combine(self.get, other.get),
+            get_no_ack: combine(self.get_no_ack, other.get_no_ack),
+            get_empty: combine(self.get_empty, other.get_empty),
+            redeliver: combine(self.redeliver, other.redeliver),
+            ack: combine(self.ack, other.ack),
         }
     }
 }
 
 impl AddAssign for MessageCounts {
     fn add_assign(&mut self, other: Self) {
-        *self = self.each(other, u64::wrapping_add);
+        *self = self.zip_with(other, u64::wrapping_add);
     }
 }
 
@@ -81,20 +81,20 @@ impl Sub for MessageCounts {
 
     /// The counts since `earlier`; zero where that is more.
     fn sub(self, earlier: Self) -> Self {
-        self.each(earlier, u64::saturating_sub)
+        self.zip_with(earlier, u64::saturating_sub)
     }
 }
 
 /// A channel's counts now and at the last two marks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Marked {
+pub(crate) struct SampledCounts {
     pub(crate) now: MessageCounts,
     last: MessageCounts,
     before_last: MessageCounts,
 }
 
-impl Marked {
-    fn mark(&mut self) {
+impl SampledCounts {
+    fn sample(&mut self) {
         self.before_last = std::mem::replace(&mut self.last, self.now);
     }
 }
@@ -158,9 +158,9 @@ impl Session {
     }
 
     /// Remembers each channel's counts, to tell rates by.
-    pub fn mark(&mut self) {
+    pub fn sample_counts(&mut self) {
         for channel in self.channels.iter_mut() {
-            channel.counts.mark();
+            channel.counts.sample();
         }
     }
 
@@ -172,12 +172,12 @@ impl Session {
             unconfirmed: channel.confirms.as_ref().map_or(0, |c| c.unconfirmed()),
             transactional: channel.transaction.is_some(),
             uncommitted: channel.transaction.as_ref().map_or(0, |t| t.publishes),
-            acks_uncommitted: channel.unacked.aside_len() as u64,
-            unacked: (channel.unacked.len() - channel.unacked.aside_len()) as u64,
+            acks_uncommitted: channel.unacked.staged_len() as u64,
+            unacked: (channel.unacked.len() - channel.unacked.staged_len()) as u64,
             consumers: u32::try_from(channel.tags.len()).unwrap_or(u32::MAX),
             prefetch: channel.prefetch,
-            global_prefetch: channel.shared.limit,
-            closing: channel.state == State::Closing,
+            global_prefetch: channel.global_prefetch.limit,
+            closing: channel.state == ChannelState::Closing,
             counts: channel.counts.now,
             recent: channel.counts.now - channel.counts.before_last,
         })
@@ -185,9 +185,9 @@ impl Session {
 
     /// The consumers that the client knows of, by number.
     pub fn consumers(&self) -> impl Iterator<Item = ConsumerStatus<'_>> {
-        let known = self.core.consumers.iter();
-        known
-            .filter(|(_, entry)| entry.active && entry.is_announced)
+        let entries = self.core.consumers.iter();
+        entries
+            .filter(|(_, entry)| entry.active && entry.consume_ok_sent)
             .map(|(&number, entry)| ConsumerStatus {
                 number,
                 channel: entry.channel,

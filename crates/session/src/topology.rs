@@ -1,12 +1,12 @@
 //! exchange.* and queue.*: from methods to commands and requests.
 
 use crate::channel::Channel;
-use crate::connection::Core;
-use crate::reply_to::{REPLY_TO, is_address};
-use crate::requests::{Class, Waiting};
-use crate::{Check, Fault, Flow, Host, Request};
+use crate::connection::SessionCore;
+use crate::reply_to::{REPLY_TO, is_reply_address};
+use crate::requests::{Continuation, PipelineClass};
+use crate::{DeclareCheck, FrameOutcome, Host, HostRequest, ProtocolError};
 use std::borrow::Cow;
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, Place};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{Command, Refusal};
 use warren_protocol as wire;
 use warren_protocol::{Method, ShortStr};
@@ -14,27 +14,27 @@ use warren_protocol::{Method, ShortStr};
 impl Channel {
     pub(crate) fn exchange_declare(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::ExchangeDeclare<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let name = without_line_breaks(m.exchange.as_str()?);
         if m.passive {
             if !host.may_look_up()? {
-                return Ok(Flow::Later);
+                return Ok(FrameOutcome::HostBusy);
             }
             host.find_exchange(&name)?;
             let ok = Method::ExchangeDeclareOk;
             if host.is_exchange_known_everywhere(&name) {
-                return self.answer(core, m.no_wait, ok);
+                return self.write_reply(core, m.no_wait, ok);
             }
-            return self.ask(
+            return self.send_request(
                 core,
-                Class::Alone,
+                PipelineClass::Serial,
                 (40, 10),
                 m.no_wait,
-                Waiting::Declared(ok),
-                Request::Propose(Command::Barrier),
+                Continuation::WriteMethod(ok),
+                HostRequest::Propose(Command::Barrier),
                 host,
             );
         }
@@ -48,16 +48,18 @@ impl Channel {
             arguments: m.arguments.as_bytes().to_vec(),
         };
         match host.check_exchange(&command) {
-            Check::Equivalent(_) => self.answer(core, m.no_wait, Method::ExchangeDeclareOk),
-            Check::Refused(refusal) => Err(refusal.into()),
-            Check::New => {
-                let request = Request::Propose(Command::DeclareExchange(command));
-                self.ask(
+            DeclareCheck::Equivalent(_) => {
+                self.write_reply(core, m.no_wait, Method::ExchangeDeclareOk)
+            }
+            DeclareCheck::Refused(refusal) => Err(refusal.into()),
+            DeclareCheck::New => {
+                let request = HostRequest::Propose(Command::DeclareExchange(command));
+                self.send_request(
                     core,
-                    Class::Alone,
+                    PipelineClass::Serial,
                     (40, 10),
                     m.no_wait,
-                    Waiting::Declared(Method::ExchangeDeclareOk),
+                    Continuation::WriteMethod(Method::ExchangeDeclareOk),
                     request,
                     host,
                 )
@@ -67,32 +69,32 @@ impl Channel {
 
     pub(crate) fn exchange_delete(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::ExchangeDelete<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let command = Command::DeleteExchange {
             vhost: core.vhost.clone(),
             name: without_line_breaks(m.exchange.as_str()?).into(),
             if_unused: m.if_unused,
         };
-        self.ask(
+        self.send_request(
             core,
-            Class::Alone,
+            PipelineClass::Serial,
             (40, 20),
             m.no_wait,
-            Waiting::Declared(Method::ExchangeDeleteOk),
-            Request::Propose(command),
+            Continuation::WriteMethod(Method::ExchangeDeleteOk),
+            HostRequest::Propose(command),
             host,
         )
     }
 
     pub(crate) fn exchange_bind(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::ExchangeBind<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let binding = self.binding(
             core,
             &m.source,
@@ -114,10 +116,10 @@ impl Channel {
 
     pub(crate) fn exchange_unbind(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::ExchangeUnbind<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let binding = self.binding(
             core,
             &m.source,
@@ -139,10 +141,10 @@ impl Channel {
 
     pub(crate) fn queue_bind(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::QueueBind<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let (queue, key) = self.queue_and_key(m.queue, m.routing_key)?;
         let binding = self.binding(
             core,
@@ -165,10 +167,10 @@ impl Channel {
 
     pub(crate) fn queue_unbind(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::QueueUnbind<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let (queue, key) = self.queue_and_key(m.queue, m.routing_key)?;
         let binding = self.binding(
             core,
@@ -191,12 +193,12 @@ impl Channel {
 
     fn binding(
         &self,
-        core: &Core,
+        core: &SessionCore,
         source: &ShortStr<'_>,
         destination: Destination,
         key: ShortStr<'_>,
         arguments: &wire::Table<'_>,
-    ) -> Result<Binding, Fault> {
+    ) -> Result<Binding, ProtocolError> {
         Ok(Binding {
             vhost: core.vhost.clone(),
             source: without_line_breaks(source.as_str()?).into(),
@@ -213,27 +215,27 @@ impl Channel {
     )]
     fn propose_binding(
         &mut self,
-        core: &mut Core,
-        check: Check,
+        core: &mut SessionCore,
+        check: DeclareCheck,
         command: Command,
         method: (u16, u16),
         no_wait: bool,
         ok: Method<'static>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let first = self.pending.is_empty();
         match check {
-            Check::Equivalent(_) if first => self.answer(core, no_wait, ok),
-            Check::Refused(refusal) if first => Err(refusal.into()),
+            DeclareCheck::Equivalent(_) if first => self.write_reply(core, no_wait, ok),
+            DeclareCheck::Refused(refusal) if first => Err(refusal.into()),
             // Requests under way may change the answer.
-            Check::Refused(_) => Ok(Flow::Stall),
-            Check::Equivalent(_) | Check::New => self.ask(
+            DeclareCheck::Refused(_) => Ok(FrameOutcome::Stall),
+            DeclareCheck::Equivalent(_) | DeclareCheck::New => self.send_request(
                 core,
-                Class::Binding,
+                PipelineClass::Binding,
                 method,
                 no_wait,
-                Waiting::Declared(ok),
-                Request::Propose(command),
+                Continuation::WriteMethod(ok),
+                HostRequest::Propose(command),
                 host,
             ),
         }
@@ -245,7 +247,7 @@ impl Channel {
         &self,
         queue: ShortStr<'_>,
         key: ShortStr<'_>,
-    ) -> Result<(String, Vec<u8>), Fault> {
+    ) -> Result<(String, Vec<u8>), ProtocolError> {
         let name = self.queue_name(queue)?;
         let key = if queue.as_bytes().is_empty() && key.as_bytes().is_empty() {
             name.as_bytes()
@@ -256,7 +258,7 @@ impl Channel {
         Ok((name, key))
     }
 
-    pub(crate) fn queue_name(&self, queue: ShortStr<'_>) -> Result<String, Fault> {
+    pub(crate) fn queue_name(&self, queue: ShortStr<'_>) -> Result<String, ProtocolError> {
         if !queue.as_bytes().is_empty() {
             return Ok(queue.as_str()?.into());
         }
@@ -267,37 +269,37 @@ impl Channel {
 
     pub(crate) fn queue_declare(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::QueueDeclare<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
-        let given = m.queue.as_str()?;
-        if given == REPLY_TO || is_address(given) {
-            return self.declare_reply_queue(core, given, m.no_wait, host);
+    ) -> Result<FrameOutcome, ProtocolError> {
+        let raw_name = m.queue.as_str()?;
+        if raw_name == REPLY_TO || is_reply_address(raw_name) {
+            return self.declare_reply_queue(core, raw_name, m.no_wait, host);
         }
         if m.passive {
             if !host.may_look_up()? {
-                return Ok(Flow::Later);
+                return Ok(FrameOutcome::HostBusy);
             }
             // Here the empty name does not stand for the last queue.
             let name = without_line_breaks(m.queue.as_str()?).into_owned();
-            host.may_know(&name)?;
+            host.check_any_permission(&name)?;
             let queue = host.find_queue(&name)?;
             self.last_queue = Some(name.clone());
             if m.no_wait && !host.may_expire(&name) {
-                return Ok(Flow::Done);
+                return Ok(FrameOutcome::Done);
             }
             let (waiting, request) = if host.is_queue_known_everywhere(&name) {
-                (Waiting::Counts(name), Request::Count(queue))
+                (Continuation::Counts(name), HostRequest::Count(queue))
             } else {
                 (
-                    Waiting::Barrier(name, queue),
-                    Request::Propose(Command::Barrier),
+                    Continuation::Barrier(name, queue),
+                    HostRequest::Propose(Command::Barrier),
                 )
             };
-            return self.ask(
+            return self.send_request(
                 core,
-                Class::Alone,
+                PipelineClass::Serial,
                 (50, 10),
                 m.no_wait,
                 waiting,
@@ -308,22 +310,22 @@ impl Channel {
         let wanted = without_line_breaks(m.queue.as_str()?);
         let server_named = wanted.is_empty();
         let name = if server_named {
-            format!("amq.gen-{}", host.unique())
+            format!("amq.gen-{}", host.unique_name_suffix())
         } else {
             wanted.into_owned()
         };
         if self
             .pending
             .iter()
-            .any(|p| matches!(&p.waiting, Waiting::Queue(c) if c.name == name))
+            .any(|p| matches!(&p.continuation, Continuation::DeclareQueue(c) if c.name == name))
         {
-            return Ok(Flow::Stall);
+            return Ok(FrameOutcome::Stall);
         }
         // An exclusive queue is not durable whatever was asked for, so that its owner may declare it again either way, as in RabbitMQ.
         let durable = m.durable && !m.exclusive;
         let mut command = DeclareQueue {
             vhost: core.vhost.clone(),
-            place: Place::Node(core.session.node, core.session.incarnation),
+            location: QueueLocation::Node(core.session.node, core.session.incarnation),
             name,
             durable,
             exclusive: m.exclusive,
@@ -332,19 +334,19 @@ impl Channel {
             arguments: m.arguments.as_bytes().to_vec(),
             session: core.session,
         };
-        command.place = host.choose_place(&command);
+        command.location = host.choose_queue_location(&command);
         let first = self.pending.is_empty();
         match host.check_queue(&command) {
-            Check::Refused(refusal)
+            DeclareCheck::Refused(refusal)
                 if first
                     && refusal.code == wire::RESOURCE_LOCKED
                     && host.is_locked_elsewhere(&command.name) =>
             {
-                let request = Request::AwaitLock(command.name.clone());
-                let waiting = Waiting::Locked(Box::new(command));
-                self.ask(
+                let request = HostRequest::AwaitLock(command.name.clone());
+                let waiting = Continuation::Locked(Box::new(command));
+                self.send_request(
                     core,
-                    Class::Alone,
+                    PipelineClass::Serial,
                     (50, 10),
                     m.no_wait,
                     waiting,
@@ -352,34 +354,41 @@ impl Channel {
                     host,
                 )
             }
-            Check::Refused(refusal) if first => Err(refusal.into()),
-            Check::Refused(_) => Ok(Flow::Stall),
-            Check::Equivalent(warren_model::Outcome::Queue { id, place, .. }) if first => {
+            DeclareCheck::Refused(refusal) if first => Err(refusal.into()),
+            DeclareCheck::Refused(_) => Ok(FrameOutcome::Stall),
+            DeclareCheck::Equivalent(warren_model::CommandOutcome::Queue {
+                id,
+                location: place,
+                ..
+            }) if first => {
                 self.last_queue = Some(command.name.clone());
                 host.queue_declared();
                 if m.no_wait && !host.may_expire(&command.name) {
-                    return Ok(Flow::Done);
+                    return Ok(FrameOutcome::Done);
                 }
-                let queue = warren_model::QueueRef { id, place };
-                self.ask(
+                let queue = warren_model::QueueRef {
+                    id,
+                    location: place,
+                };
+                self.send_request(
                     core,
-                    Class::Alone,
+                    PipelineClass::Serial,
                     (50, 10),
                     m.no_wait,
-                    Waiting::Redeclared(Box::new(command)),
-                    Request::Count(queue),
+                    Continuation::Redeclared(Box::new(command)),
+                    HostRequest::Count(queue),
                     host,
                 )
             }
-            Check::Equivalent(_) | Check::New => {
-                let waiting = Waiting::Queue(Box::new(command.clone()));
-                self.ask(
+            DeclareCheck::Equivalent(_) | DeclareCheck::New => {
+                let waiting = Continuation::DeclareQueue(Box::new(command.clone()));
+                self.send_request(
                     core,
-                    Class::Queue,
+                    PipelineClass::Queue,
                     (50, 10),
                     m.no_wait,
                     waiting,
-                    Request::Propose(Command::DeclareQueue(command)),
+                    HostRequest::Propose(Command::DeclareQueue(command)),
                     host,
                 )
             }
@@ -388,52 +397,52 @@ impl Channel {
 
     pub(crate) fn queue_purge(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::QueuePurge<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if !host.may_look_up()? {
-            return Ok(Flow::Later);
+            return Ok(FrameOutcome::HostBusy);
         }
         let name = self.queue_name(m.queue)?;
-        host.may_read(&name)?;
+        host.check_read_permission(&name)?;
         let queue = host.find_queue(&name)?;
-        self.ask(
+        self.send_request(
             core,
-            Class::Alone,
+            PipelineClass::Serial,
             (50, 30),
             m.no_wait,
-            Waiting::Purged,
-            Request::Purge(queue),
+            Continuation::Purged,
+            HostRequest::Purge(queue),
             host,
         )
     }
 
     pub(crate) fn queue_delete(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         m: &wire::QueueDelete<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         if !host.may_look_up()? {
-            return Ok(Flow::Later);
+            return Ok(FrameOutcome::HostBusy);
         }
         let name = without_line_breaks(self.queue_name(m.queue)?).into_owned();
-        host.may_configure(&name)?;
+        host.check_configure_permission(&name)?;
         match host.find_queue(&name) {
             Ok(queue) => {
-                let request = Request::Delete {
+                let request = HostRequest::Delete {
                     queue,
                     name,
                     if_unused: m.if_unused,
                     if_empty: m.if_empty,
                 };
-                self.ask(
+                self.send_request(
                     core,
-                    Class::Alone,
+                    PipelineClass::Serial,
                     (50, 40),
                     m.no_wait,
-                    Waiting::Deleted(Vec::new()),
+                    Continuation::Deleted(Vec::new()),
                     request,
                     host,
                 )
@@ -442,15 +451,15 @@ impl Channel {
             Err(refusal) if refusal.code == wire::NOT_FOUND => {
                 let ok = Method::QueueDeleteOk(wire::QueueDeleteOk { message_count: 0 });
                 if host.is_queue_known_everywhere(&name) {
-                    return self.answer(core, m.no_wait, ok);
+                    return self.write_reply(core, m.no_wait, ok);
                 }
-                self.ask(
+                self.send_request(
                     core,
-                    Class::Alone,
+                    PipelineClass::Serial,
                     (50, 40),
                     m.no_wait,
-                    Waiting::Declared(ok),
-                    Request::Propose(Command::Barrier),
+                    Continuation::WriteMethod(ok),
+                    HostRequest::Propose(Command::Barrier),
                     host,
                 )
             }
@@ -460,10 +469,10 @@ impl Channel {
 }
 
 /// The refusal of a binding whose destination is a direct reply-to address.
-fn refuse_address(binding: &Binding) -> Option<Check> {
+fn refuse_address(binding: &Binding) -> Option<DeclareCheck> {
     let text = "cannot bind or unbind to a volatile (direct reply-to) queue";
-    matches!(&binding.destination, Destination::Queue(name) if is_address(name))
-        .then(|| Check::Refused(Refusal::access_refused(text)))
+    matches!(&binding.destination, Destination::Queue(name) if is_reply_address(name))
+        .then(|| DeclareCheck::Refused(Refusal::access_refused(text)))
 }
 
 /// A name as it is meant where things are declared, bound or deleted: RabbitMQ drops line breaks there, and nowhere else.

@@ -9,10 +9,10 @@
 
 use crate::basic::unknown_tag;
 use crate::channel::Channel;
-use crate::connection::Core;
-use crate::publish::{Unfinished, Whole, unavailable};
-use crate::requests::{Class, Waiting};
-use crate::{Fault, Flow, Host, Publish, Published, Request};
+use crate::connection::SessionCore;
+use crate::publish::{BufferedBytes, CompletePublish, unavailable};
+use crate::requests::{Continuation, PipelineClass};
+use crate::{FrameOutcome, Host, HostRequest, ProtocolError, Publish, PublishStatus};
 use std::sync::atomic::Ordering;
 use warren_model::{Refusal, Settlement};
 use warren_protocol::Method;
@@ -21,8 +21,8 @@ use warren_protocol::Method;
 /// messages if that is more.
 const UNCOMMITTED_BYTES_MAX: u64 = 128 << 20;
 /// The host's memory for a publish besides its content, and for each of its queues.
-const BYTES_A_PUBLISH: usize = 256;
-const BYTES_A_QUEUE: usize = 16;
+const BYTES_PER_PUBLISH: usize = 256;
+const BYTES_PER_QUEUE: usize = 16;
 
 /// A channel's publishes since its last commit or rollback.
 #[derive(Debug)]
@@ -32,56 +32,59 @@ pub(crate) struct Transaction {
     returns: Vec<u8>,
     returned: u64,
     dropped: u64,
-    unfinished: Unfinished,
+    unfinished: BufferedBytes,
 }
 
 impl Transaction {
-    fn begin(core: &Core) -> Box<Self> {
+    fn begin(core: &SessionCore) -> Box<Self> {
         Box::new(Self {
             publishes: 0,
             returns: Vec::new(),
             returned: 0,
             dropped: 0,
-            unfinished: Unfinished::of(core),
+            unfinished: BufferedBytes::new(core),
         })
     }
 
     /// Takes a publish of the channel.
     pub(crate) fn stage(
         &mut self,
-        core: &Core,
-        whole: &Whole<'_>,
+        core: &SessionCore,
+        message: &CompletePublish<'_>,
         publish: &Publish<'_>,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let max = UNCOMMITTED_BYTES_MAX.max(core.message_max.saturating_mul(2));
         if core.unfinished.load(Ordering::Relaxed) > max {
             let text =
                 format!("transaction too large: a connection may have {max} bytes uncommitted");
             return Err(Refusal::precondition_failed(text).into());
         }
-        let bytes = whole.len() + BYTES_A_PUBLISH;
+        let bytes = message.len() + BYTES_PER_PUBLISH;
         match host.stage(publish) {
-            Published::Routed(queues) => {
-                self.unfinished.add(bytes + queues as usize * BYTES_A_QUEUE)
-            }
-            Published::Unroutable if whole.mandatory => {
-                whole.give_back(publish.channel, core.frame_max, &mut self.returns);
+            PublishStatus::Routed(queues) => self
+                .unfinished
+                .add(bytes + queues as usize * BYTES_PER_QUEUE),
+            PublishStatus::Unroutable if message.mandatory => {
+                message.write_return(publish.channel, core.frame_max, &mut self.returns);
                 self.unfinished.add(bytes);
                 self.returned += 1;
             }
-            Published::Unroutable => self.dropped += 1,
-            Published::Refused(refusal) => return Err(refusal.into()),
-            Published::Later => return Ok(Flow::Later),
-            Published::Unavailable(why) => return Err(unavailable(&why)),
+            PublishStatus::Unroutable => self.dropped += 1,
+            PublishStatus::Refused(refusal) => return Err(refusal.into()),
+            PublishStatus::Busy => return Ok(FrameOutcome::HostBusy),
+            PublishStatus::Unavailable(reason) => return Err(unavailable(&reason)),
         }
         self.publishes += 1;
-        Ok(Flow::Done)
+        Ok(FrameOutcome::Done)
     }
 }
 
 impl Channel {
-    pub(crate) fn tx_select(&mut self, core: &mut Core) -> Result<Flow, Fault> {
+    pub(crate) fn tx_select(
+        &mut self,
+        core: &mut SessionCore,
+    ) -> Result<FrameOutcome, ProtocolError> {
         if self.confirms.is_some() {
             return Err(
                 Refusal::precondition_failed("cannot switch from confirm to tx mode").into(),
@@ -89,14 +92,14 @@ impl Channel {
         }
         self.transaction
             .get_or_insert_with(|| Transaction::begin(core));
-        self.answer(core, false, Method::TxSelectOk)
+        self.write_reply(core, false, Method::TxSelectOk)
     }
 
     pub(crate) fn tx_commit(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         let ended = *self.next_transaction(core)?;
         core.out.extend_from_slice(&ended.returns);
         self.count(core, |counts| {
@@ -104,33 +107,33 @@ impl Channel {
             counts.return_unroutable += ended.returned;
             counts.drop_unroutable += ended.dropped;
         });
-        let waiting = Waiting::Committed {
+        let waiting = Continuation::Committed {
             _unfinished: ended.unfinished,
         };
-        self.ask(
+        self.send_request(
             core,
-            Class::Alone,
+            PipelineClass::Serial,
             (90, 20),
             false,
             waiting,
-            Request::Commit,
+            HostRequest::Commit,
             host,
         )
     }
 
     pub(crate) fn tx_rollback(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         host: &mut impl Host,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<FrameOutcome, ProtocolError> {
         self.next_transaction(core)?;
         host.roll_back(self.number);
         self.unacked.restore();
-        self.answer(core, false, Method::TxRollbackOk)
+        self.write_reply(core, false, Method::TxRollbackOk)
     }
 
     /// Begins the next transaction, and returns the one that ends.
-    fn next_transaction(&mut self, core: &Core) -> Result<Box<Transaction>, Refusal> {
+    fn next_transaction(&mut self, core: &SessionCore) -> Result<Box<Transaction>, Refusal> {
         match &mut self.transaction {
             Some(transaction) => Ok(std::mem::replace(transaction, Transaction::begin(core))),
             None => Err(Refusal::precondition_failed("channel is not transactional")),
@@ -143,23 +146,23 @@ impl Channel {
         tag: u64,
         multiple: bool,
         settlement: Settlement,
-    ) -> Result<Flow, Fault> {
-        let means_all = multiple && tag == 0;
-        if !means_all && !self.unacked.contains(tag) {
+    ) -> Result<FrameOutcome, ProtocolError> {
+        let selects_all = multiple && tag == 0;
+        if !selects_all && !self.unacked.contains(tag) {
             return Err(unknown_tag(tag));
         }
-        self.unacked.set_aside(tag, multiple, settlement);
-        Ok(Flow::Done)
+        self.unacked.stage(tag, multiple, settlement);
+        Ok(FrameOutcome::Done)
     }
 
     /// The queues have answered a commit's publishes: its settlements take effect.
-    pub(crate) fn settle_committed(&mut self, core: &mut Core, host: &mut impl Host) {
-        for (unacked, settlement) in self.unacked.take_aside() {
-            core.settle(&unacked, settlement, &mut self.shared, host);
+    pub(crate) fn settle_committed(&mut self, core: &mut SessionCore, host: &mut impl Host) {
+        for (unacked, settlement) in self.unacked.take_staged() {
+            core.settle(&unacked, settlement, &mut self.global_prefetch, host);
             self.count(core, |counts| {
                 counts.ack += u64::from(settlement == Settlement::Accept)
             });
         }
-        core.serve(&mut self.shared, host);
+        core.grant_permits(&mut self.global_prefetch, host);
     }
 }

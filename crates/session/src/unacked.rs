@@ -17,14 +17,14 @@ pub(crate) struct Unacked {
 }
 
 /// No queue has so many messages: the position of a delivery whose message is another consumer's, or gone.
-pub(crate) const NOT_HELD: u64 = u64::MAX;
+pub(crate) const LOST_POSITION: u64 = u64::MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct UnackedTags {
     list: VecDeque<Unacked>,
     settled: usize,
     /// Settled in a transaction: their tags are used up, and their messages still held.
-    aside: Vec<(Unacked, Settlement)>,
+    staged: Vec<(Unacked, Settlement)>,
 }
 
 impl UnackedTags {
@@ -41,7 +41,7 @@ impl UnackedTags {
 
     /// How many wait, be they set aside or not.
     pub(crate) fn len(&self) -> usize {
-        self.list.len() - self.settled + self.aside.len()
+        self.list.len() - self.settled + self.staged.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -50,22 +50,22 @@ impl UnackedTags {
 
     /// A consumer does not hold these positions, which ascend, any more: its deliveries of them can
     /// be settled, to no effect.
-    pub(crate) fn lose(&mut self, consumer: u32, positions: &[u64]) {
-        let aside = self.aside.iter_mut().map(|(unacked, _)| unacked);
-        let of_it = self
+    pub(crate) fn mark_lost(&mut self, consumer: u32, positions: &[u64]) {
+        let staged = self.staged.iter_mut().map(|(unacked, _)| unacked);
+        let deliveries = self
             .list
             .iter_mut()
-            .chain(aside)
+            .chain(staged)
             .filter(|u| u.consumer == consumer);
-        for unacked in of_it.filter(|u| positions.binary_search(&u.position).is_ok()) {
-            unacked.position = NOT_HELD;
+        for unacked in deliveries.filter(|u| positions.binary_search(&u.position).is_ok()) {
+            unacked.position = LOST_POSITION;
         }
     }
 
     /// Deliveries that wait, in the order of their tags, then those that are set aside.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Unacked> {
-        let aside = self.aside.iter().map(|(unacked, _)| unacked);
-        self.list.iter().filter(|u| !u.settled).chain(aside)
+        let staged = self.staged.iter().map(|(unacked, _)| unacked);
+        self.list.iter().filter(|u| !u.settled).chain(staged)
     }
 
     /// Takes the delivery with this tag.
@@ -117,27 +117,27 @@ impl UnackedTags {
     }
 
     /// Sets the deliveries aside that a settlement names.
-    pub(crate) fn set_aside(&mut self, tag: u64, multiple: bool, settlement: Settlement) {
-        let mut aside = self.take_aside();
+    pub(crate) fn stage(&mut self, tag: u64, multiple: bool, settlement: Settlement) {
+        let mut staged = self.take_staged();
         if multiple {
-            self.take_through((tag != 0).then_some(tag), |u| aside.push((u, settlement)));
+            self.take_through((tag != 0).then_some(tag), |u| staged.push((u, settlement)));
         } else {
-            aside.extend(self.take(tag).map(|u| (u, settlement)));
+            staged.extend(self.take(tag).map(|u| (u, settlement)));
         }
-        self.aside = aside;
+        self.staged = staged;
     }
 
-    pub(crate) fn aside_len(&self) -> usize {
-        self.aside.len()
+    pub(crate) fn staged_len(&self) -> usize {
+        self.staged.len()
     }
 
-    pub(crate) fn take_aside(&mut self) -> Vec<(Unacked, Settlement)> {
-        std::mem::take(&mut self.aside)
+    pub(crate) fn take_staged(&mut self) -> Vec<(Unacked, Settlement)> {
+        std::mem::take(&mut self.staged)
     }
 
     /// Opens the tags again that are set aside.
     pub(crate) fn restore(&mut self) {
-        if self.aside.is_empty() {
+        if self.staged.is_empty() {
             return;
         }
         self.list.retain(|u| !u.settled);
@@ -146,7 +146,7 @@ impl UnackedTags {
             settled: false,
             ..unacked
         };
-        self.list.extend(self.aside.drain(..).map(open));
+        self.list.extend(self.staged.drain(..).map(open));
         self.list.make_contiguous().sort_by_key(|u| u.tag);
     }
 
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_are_taken_once_and_a_straggler_pins_nothing() {
+    fn tags_are_taken_once_and_tombstones_are_compacted() {
         let mut u = UnackedTags::default();
         for tag in 1..=10_000 {
             u.push(tag, 1, tag + 5, 0);
@@ -187,16 +187,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_is_settled_to_no_effect() {
+    fn lost_delivery_can_be_settled_without_effect() {
         let mut u = UnackedTags::default();
         for (tag, consumer, position) in [(1, 1, 5), (2, 2, 5), (3, 1, 6)] {
             u.push(tag, consumer, position, 0);
         }
-        u.lose(1, &[5]);
+        u.mark_lost(1, &[5]);
         // It may come again, as another delivery.
         u.push(4, 1, 5, 0);
         let positions: Vec<u64> = u.iter().map(|u| u.position).collect();
-        assert_eq!(positions, [NOT_HELD, 5, 6, 5]);
-        assert_eq!(u.take(1).map(|u| u.position), Some(NOT_HELD));
+        assert_eq!(positions, [LOST_POSITION, 5, 6, 5]);
+        assert_eq!(u.take(1).map(|u| u.position), Some(LOST_POSITION));
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use warren_storage::{LogEntry, StorageError};
-use warren_storage_log::{LogFiles, Settings};
+use warren_storage_log::{LogFiles, LogSettings};
 
 /// How many bytes of entries a group keeps.
 const KEPT_BYTES: u64 = 32 << 20;
@@ -27,7 +27,7 @@ struct Load {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
     let parent = tempfile::tempdir()?;
-    let folder = arguments
+    let dir = arguments
         .next()
         .map_or(parent.path().join("data"), PathBuf::from);
     let seconds = arguments.next().map_or(Ok(3), |seconds| seconds.parse())?;
@@ -45,17 +45,17 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         (16, 1, 1, 2 << 20),
     ];
     for (number, (groups, batch, depth, bytes)) in (0u32..).zip(loads) {
-        let files = LogFiles::open(&folder.join(number.to_string()), &Settings::default())?;
+        let files = LogFiles::open(&dir.join(number.to_string()), &LogSettings::default())?;
         let load = Load {
             groups,
             batch,
             depth,
             bytes,
         };
-        let busy = processor_seconds();
-        let begun = Instant::now();
+        let busy = cpu_seconds();
+        let start = Instant::now();
         let (rate, syncs) = run(&files, &load, Duration::from_secs(seconds))?;
-        let cores = (processor_seconds() - busy) / begun.elapsed().as_secs_f64();
+        let cores = (cpu_seconds() - busy) / start.elapsed().as_secs_f64();
         let mebibytes = rate * bytes as f64 / f64::from(1 << 20);
         println!(
             "{groups:>6} {batch:>6} {depth:>6} {bytes:>8} {rate:>12.0} {mebibytes:>9.0} {syncs:>10.0} {cores:>7.2} {:>8}",
@@ -63,10 +63,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         );
         files.close()?;
         drop(files);
-        std::fs::remove_dir_all(folder.join(number.to_string()))?;
+        std::fs::remove_dir_all(dir.join(number.to_string()))?;
     }
     for bytes in [1024, 256 << 10] {
-        open(&folder.join("open"), bytes)?;
+        open(&dir.join("open"), bytes)?;
     }
     Ok(())
 }
@@ -90,32 +90,32 @@ fn run(files: &LogFiles, load: &Load, time: Duration) -> Result<(f64, f64), Stor
         log.append(
             group,
             entries.collect(),
-            Box::new(move |answer| drop(sender.send((group, answer)))),
+            Box::new(move |result| drop(sender.send((group, result)))),
         );
         *next += load.batch;
         if *next % kept < load.batch {
             log.purge(group, next.saturating_sub(kept), Box::new(|_| ()));
         }
     };
-    let (begun, before) = (Instant::now(), files.stats());
+    let (start, before) = (Instant::now(), files.stats());
     (0..load.groups).for_each(|group| (0..load.depth).for_each(|_| append(group)));
-    let mut answered = 0.0;
-    while begun.elapsed() < time {
-        let Ok((group, answer)) = receiver.recv() else {
+    let mut completed = 0.0;
+    while start.elapsed() < time {
+        let Ok((group, result)) = receiver.recv() else {
             break;
         };
-        answer?;
-        answered += 1.0;
+        result?;
+        completed += 1.0;
         append(group);
     }
-    let (seconds, after) = (begun.elapsed().as_secs_f64(), files.stats());
+    let (seconds, after) = (start.elapsed().as_secs_f64(), files.stats());
     let syncs = (after.log_syncs - before.log_syncs) as f64;
-    Ok((answered * load.batch as f64 / seconds, syncs / seconds))
+    Ok((completed * load.batch as f64 / seconds, syncs / seconds))
 }
 
 /// Fills a folder and opens it as it was closed, and as a killed process leaves it.
-fn open(folder: &Path, bytes: usize) -> Result<(), Box<dyn std::error::Error>> {
-    let files = LogFiles::open(folder, &Settings::default())?;
+fn open(dir: &Path, bytes: usize) -> Result<(), Box<dyn std::error::Error>> {
+    let files = LogFiles::open(dir, &LogSettings::default())?;
     let contents = contents(bytes);
     let batch = (1 << 20) / bytes as u64;
     let mut next = [1; 16];
@@ -127,7 +127,7 @@ fn open(folder: &Path, bytes: usize) -> Result<(), Box<dyn std::error::Error>> {
             bytes: contents.clone(),
         });
         let (sender, receiver) = channel();
-        let done = Box::new(move |answer| drop(sender.send(answer)));
+        let done = Box::new(move |result| drop(sender.send(result)));
         files.log().append(group as u64, entries.collect(), done);
         if round % 8 == 7 {
             receiver.recv()??;
@@ -139,26 +139,26 @@ fn open(folder: &Path, bytes: usize) -> Result<(), Box<dyn std::error::Error>> {
     files.close()?;
     drop(files);
     for left in ["closed", "killed in the last segment", "without outlines"] {
-        let mut outlines: Vec<PathBuf> = std::fs::read_dir(folder)?
+        let mut index_files: Vec<PathBuf> = std::fs::read_dir(dir)?
             .map(|entry| entry.map(|entry| entry.path()))
             .collect::<Result<_, _>>()?;
-        outlines.retain(|path| path.extension().is_some_and(|name| name == "index"));
-        outlines.sort();
+        index_files.retain(|path| path.extension().is_some_and(|name| name == "index"));
+        index_files.sort();
         match left {
             "closed" => {}
-            "without outlines" => outlines.iter().try_for_each(std::fs::remove_file)?,
-            _ => outlines.last().map_or(Ok(()), std::fs::remove_file)?,
+            "without outlines" => index_files.iter().try_for_each(std::fs::remove_file)?,
+            _ => index_files.last().map_or(Ok(()), std::fs::remove_file)?,
         }
-        let begun = Instant::now();
-        let files = LogFiles::open(folder, &Settings::default())?;
+        let start = Instant::now();
+        let files = LogFiles::open(dir, &LogSettings::default())?;
         println!(
             "2 GiB in entries of {bytes} bytes, {left}: opened in {:.1} ms, {} MB resident",
-            begun.elapsed().as_secs_f64() * 1e3,
+            start.elapsed().as_secs_f64() * 1e3,
             resident_mb()
         );
         drop(files);
     }
-    Ok(std::fs::remove_dir_all(folder)?)
+    Ok(std::fs::remove_dir_all(dir)?)
 }
 
 fn contents(bytes: usize) -> Bytes {
@@ -168,7 +168,7 @@ fn contents(bytes: usize) -> Bytes {
 }
 
 /// The processor time that the process has used, in seconds, where the system tells.
-fn processor_seconds() -> f64 {
+fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(") ").next().unwrap_or_default();
     let ticks = fields.split(' ').skip(11).take(2);

@@ -13,13 +13,13 @@ use std::io::{IoSlice, Write as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FallocateFlags;
-use warren_storage::{Place, StorageError};
+use warren_storage::{StorageError, StorageLocation};
 
 /// The system's limit on slices of one write.
 const SLICES_MAX: usize = 1024;
 
-pub(crate) struct Disk {
-    folder: PathBuf,
+pub(crate) struct LogDirectory {
+    dir: PathBuf,
     lock: File,
     #[cfg(test)]
     pub(crate) faults: parking_lot::Mutex<Faults>,
@@ -41,46 +41,46 @@ pub(crate) struct Faults {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FileKind {
     Segment,
     Index,
     Spare,
 }
 
-impl Kind {
-    const ALL: [Kind; 3] = [Kind::Segment, Kind::Index, Kind::Spare];
+impl FileKind {
+    const ALL: [FileKind; 3] = [FileKind::Segment, FileKind::Index, FileKind::Spare];
 
     fn extension(self) -> &'static str {
         match self {
-            Kind::Segment => "segment",
-            Kind::Index => "index",
-            Kind::Spare => "spare",
+            FileKind::Segment => "segment",
+            FileKind::Index => "index",
+            FileKind::Spare => "spare",
         }
     }
 }
 
-impl Disk {
+impl LogDirectory {
     /// Creates the folder if it is not there, and locks it.
-    pub(crate) fn open(folder: &Path) -> Result<Disk, StorageError> {
-        std::fs::create_dir_all(folder)
-            .map_err(|error| failed(folder, "create the log's folder", &error))?;
+    pub(crate) fn open(dir: &Path) -> Result<LogDirectory, StorageError> {
+        std::fs::create_dir_all(dir)
+            .map_err(|error| failed(dir, "create the log's folder", &error))?;
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false);
         let lock = options
-            .open(folder.join("LOCK"))
-            .map_err(|error| failed(folder, "open the lock file", &error))?;
+            .open(dir.join("LOCK"))
+            .map_err(|error| failed(dir, "open the lock file", &error))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                let path = folder.to_owned();
+                let path = dir.to_owned();
                 return Err(StorageError::Locked { path });
             }
             Err(TryLockError::Error(error)) => {
-                return Err(failed(folder, "lock the log's folder", &error));
+                return Err(failed(dir, "lock the log's folder", &error));
             }
         }
-        Ok(Disk {
-            folder: folder.to_owned(),
+        Ok(LogDirectory {
+            dir: dir.to_owned(),
             lock,
             #[cfg(test)]
             faults: parking_lot::Mutex::default(),
@@ -96,19 +96,19 @@ impl Disk {
         }
     }
 
-    pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
     }
 
-    pub(crate) fn path(&self, kind: Kind, id: u32) -> PathBuf {
-        self.folder.join(format!("{id:08x}.{}", kind.extension()))
+    pub(crate) fn path(&self, kind: FileKind, id: u32) -> PathBuf {
+        self.dir.join(format!("{id:08x}.{}", kind.extension()))
     }
 
     /// The log's files, sorted by number. Other files are left alone.
-    pub(crate) fn list(&self) -> Result<Vec<(u32, Kind)>, StorageError> {
-        let failed = |error| failed(&self.folder, "list the log's folder", &error);
+    pub(crate) fn list(&self) -> Result<Vec<(u32, FileKind)>, StorageError> {
+        let failed = |error| failed(&self.dir, "list the log's folder", &error);
         let mut found = Vec::new();
-        for entry in std::fs::read_dir(&self.folder).map_err(failed)? {
+        for entry in std::fs::read_dir(&self.dir).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
             found.extend(name.to_str().and_then(parse));
         }
@@ -117,26 +117,26 @@ impl Disk {
     }
 
     pub(crate) fn open_for_reading(&self, id: u32) -> Result<File, StorageError> {
-        File::open(self.path(Kind::Segment, id))
-            .map_err(|error| failed(&self.folder, "open a segment", &error))
+        File::open(self.path(FileKind::Segment, id))
+            .map_err(|error| failed(&self.dir, "open a segment", &error))
     }
 
     pub(crate) fn open_for_writing(&self, id: u32) -> Result<File, StorageError> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
         options
-            .open(self.path(Kind::Segment, id))
-            .map_err(|error| failed(&self.folder, "open a segment to write", &error))
+            .open(self.path(FileKind::Segment, id))
+            .map_err(|error| failed(&self.dir, "open a segment to write", &error))
     }
 
     /// Bytes that are free where the folder is, if that can be told.
-    pub(crate) fn free(&self) -> Option<u64> {
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
         #[cfg(test)]
         if let Some(free) = self.faults.lock().free {
             return Some(free);
         }
-        let room = rustix::fs::statvfs(&self.folder).ok()?;
-        Some(room.f_bavail.saturating_mul(room.f_frsize))
+        let stats = rustix::fs::statvfs(&self.dir).ok()?;
+        Some(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     /// Reserves the file's space, so that writing to it does not find a full disk.
@@ -152,7 +152,7 @@ impl Disk {
                 other => Ok(other?),
             }
         };
-        allocated().map_err(|error| failed(&self.folder, "reserve a segment", &error))
+        allocated().map_err(|error| failed(&self.dir, "reserve a segment", &error))
     }
 
     /// Writes all slices at the file's position.
@@ -162,7 +162,7 @@ impl Disk {
         mut slices: &mut [IoSlice<'_>],
     ) -> Result<(), StorageError> {
         #[cfg(test)]
-        self.note(file, slices);
+        self.record_write(file, slices);
         while !slices.is_empty() {
             let some = slices.len().min(SLICES_MAX);
             #[cfg(test)]
@@ -183,18 +183,18 @@ impl Disk {
             match written {
                 Ok(0) => {
                     let error = std::io::Error::from(std::io::ErrorKind::WriteZero);
-                    return Err(failed(&self.folder, "append to the log", &error));
+                    return Err(failed(&self.dir, "append to the log", &error));
                 }
                 Ok(bytes) => IoSlice::advance_slices(&mut slices, bytes),
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(failed(&self.folder, "append to the log", &error)),
+                Err(error) => return Err(failed(&self.dir, "append to the log", &error)),
             }
         }
         Ok(())
     }
 
     #[cfg(test)]
-    fn note(&self, file: &File, slices: &[IoSlice<'_>]) {
+    fn record_write(&self, file: &File, slices: &[IoSlice<'_>]) {
         let bytes: Vec<&[u8]> = slices.iter().map(|slice| &slice[..]).collect();
         let at = rustix::fs::tell(file).unwrap();
         self.written.lock().push((at, bytes.concat()));
@@ -219,80 +219,85 @@ impl Disk {
         synced().map_err(|error| {
             let detail = error.to_string();
             // Not `Full`, whatever the system says: what a failed sync was to write may be lost.
-            io(&self.folder, "sync the log", detail)
+            io(&self.dir, "sync the log", detail)
         })
     }
 
     /// Makes creations, renames and removals of files durable.
-    pub(crate) fn sync_folder(&self) -> Result<(), StorageError> {
-        File::open(&self.folder)
-            .and_then(|folder| folder.sync_all())
-            .map_err(|error| failed(&self.folder, "sync the log's folder", &error))
+    pub(crate) fn sync_dir(&self) -> Result<(), StorageError> {
+        File::open(&self.dir)
+            .and_then(|dir| dir.sync_all())
+            .map_err(|error| failed(&self.dir, "sync the log's folder", &error))
     }
 
     pub(crate) fn size(&self, file: &File) -> Result<u64, StorageError> {
         let metadata = file.metadata();
         Ok(metadata
-            .map_err(|error| failed(&self.folder, "look at a segment", &error))?
+            .map_err(|error| failed(&self.dir, "look at a segment", &error))?
             .len())
     }
 
     /// Cuts a segment off.
-    pub(crate) fn cut(&self, file: &File, bytes: u64) -> Result<(), StorageError> {
+    pub(crate) fn truncate(&self, file: &File, bytes: u64) -> Result<(), StorageError> {
         file.set_len(bytes)
-            .map_err(|error| failed(&self.folder, "cut a segment", &error))
+            .map_err(|error| failed(&self.dir, "cut a segment", &error))
     }
 
-    pub(crate) fn rename(&self, id: u32, from: Kind, to: (u32, Kind)) -> Result<(), StorageError> {
+    pub(crate) fn rename(
+        &self,
+        id: u32,
+        from: FileKind,
+        to: (u32, FileKind),
+    ) -> Result<(), StorageError> {
         std::fs::rename(self.path(from, id), self.path(to.1, to.0))
-            .map_err(|error| failed(&self.folder, "rename a segment", &error))
+            .map_err(|error| failed(&self.dir, "rename a segment", &error))
     }
 
     /// Removes a file; it need not be there.
-    pub(crate) fn remove(&self, kind: Kind, id: u32) -> Result<(), StorageError> {
+    pub(crate) fn remove(&self, kind: FileKind, id: u32) -> Result<(), StorageError> {
         match std::fs::remove_file(self.path(kind, id)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(failed(&self.folder, "remove a file of the log", &error))
+                Err(failed(&self.dir, "remove a file of the log", &error))
             }
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    pub(crate) fn corrupt(&self, what: String) -> StorageError {
-        let path = self.folder.clone();
+    pub(crate) fn corrupt(&self, detail: String) -> StorageError {
+        let path = self.dir.clone();
         StorageError::Corrupt {
-            what,
-            place: Place::Files { path },
+            detail,
+            location: StorageLocation::Files { path },
         }
     }
 
-    pub(crate) fn failed(&self, doing: &'static str, error: &std::io::Error) -> StorageError {
-        failed(&self.folder, doing, error)
+    pub(crate) fn failed(&self, operation: &'static str, error: &std::io::Error) -> StorageError {
+        failed(&self.dir, operation, error)
     }
 }
 
-fn parse(name: &str) -> Option<(u32, Kind)> {
+fn parse(name: &str) -> Option<(u32, FileKind)> {
     let (number, extension) = name.split_once('.')?;
-    let kind = Kind::ALL
+    let kind = FileKind::ALL
         .into_iter()
         .find(|kind| kind.extension() == extension)?;
     let id = u32::from_str_radix(number, 16).ok()?;
     (number.len() == 8).then_some((id, kind))
 }
 
-fn failed(folder: &Path, doing: &'static str, error: &std::io::Error) -> StorageError {
+fn failed(dir: &Path, operation: &'static str, error: &std::io::Error) -> StorageError {
     if error.kind() == std::io::ErrorKind::StorageFull {
-        let path = folder.to_owned();
+        let path = dir.to_owned();
         return StorageError::Full { path };
     }
-    io(folder, doing, error.to_string())
+    io(dir, operation, error.to_string())
 }
 
-fn io(folder: &Path, doing: &'static str, detail: String) -> StorageError {
+fn io(dir: &Path, operation: &'static str, detail: String) -> StorageError {
     StorageError::Io {
-        path: folder.to_owned(),
-        doing,
+        path: dir.to_owned(),
+        operation,
         detail,
-        advice: "check the disk and the folder's permissions, then restart the node",
+        remedy: "check the disk and the folder's permissions, then restart the node",
     }
 }

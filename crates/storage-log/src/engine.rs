@@ -6,31 +6,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
-use warren_storage::{Damage, LogStore, Place, StorageError, StorageStats};
+use warren_storage::{FirstCorruption, LogStore, StorageError, StorageLocation, StorageStats};
 
-use crate::Settings;
-use crate::disk::Disk;
-use crate::mark::Mark;
+use crate::LogSettings;
+use crate::disk::LogDirectory;
+use crate::mark::SyncWatermark;
 use crate::recover::recover;
-use crate::segments::Segments;
-use crate::visible::Visible;
-use crate::writer::Writer;
+use crate::segments::SegmentFiles;
+use crate::visible::LogState;
+use crate::writer::LogWriter;
 
 /// The Raft logs of a node in one folder. Keep it as long as its logs are in use: dropping it closes it.
 pub struct LogFiles {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
     writer: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// The state that callers and the writer thread share.
-pub(crate) struct Shared {
-    pub(crate) visible: Mutex<Visible>,
+pub(crate) struct SharedLog {
+    pub(crate) state: Mutex<LogState>,
     /// Wakes the writer: work has come, or the end.
     pub(crate) work: Condvar,
     pub(crate) counters: Counters,
-    pub(crate) disk: Disk,
+    pub(crate) disk: LogDirectory,
     /// The first damage that a read has found.
-    pub(crate) damage: Damage,
+    pub(crate) corruption: FirstCorruption,
     pub(crate) batch_bytes: usize,
     pub(crate) segment_bytes: u64,
     pub(crate) spare_segments: usize,
@@ -55,30 +55,30 @@ impl Counters {
 
 impl LogFiles {
     /// Opens the folder, and creates it if it is not there. Only one process can have it open.
-    pub fn open(path: &Path, settings: &Settings) -> Result<LogFiles, StorageError> {
-        let disk = Disk::open(path)?;
-        let mark = Mark::open(&disk)?;
-        let mut recovered = recover(&disk, mark.get(&disk)?)?;
+    pub fn open(path: &Path, settings: &LogSettings) -> Result<LogFiles, StorageError> {
+        let disk = LogDirectory::open(path)?;
+        let watermark = SyncWatermark::open(&disk)?;
+        let mut recovered = recover(&disk, watermark.get(&disk)?)?;
         // Now all of it is synced. It also gives the file its room before the disk may be full.
-        mark.set(&disk, recovered.last_number)?;
+        watermark.set(&disk, recovered.last_number)?;
         let index = std::mem::take(&mut recovered.index);
-        let segments = Segments::new(settings.open_segments);
-        let shared = Arc::new(Shared {
-            visible: Mutex::new(Visible::new(index, segments, settings.tail_cache_bytes)),
+        let segments = SegmentFiles::new(settings.open_segments);
+        let shared = Arc::new(SharedLog {
+            state: Mutex::new(LogState::new(index, segments, settings.tail_cache_bytes)),
             work: Condvar::new(),
             counters: Counters::default(),
             disk,
-            damage: Damage::default(),
+            corruption: FirstCorruption::default(),
             batch_bytes: settings.batch_bytes,
             segment_bytes: settings.segment_bytes,
             spare_segments: settings.spare_segments,
         });
-        let writer = Writer::new(shared.clone(), mark, recovered).start();
+        let writer = LogWriter::new(shared.clone(), watermark, recovered).start();
         let writer = writer.map_err(|error| StorageError::Io {
             path: path.to_owned(),
-            doing: "start the thread of the log writer",
+            operation: "start the thread of the log writer",
             detail: error.to_string(),
-            advice: "raise the limit on threads (ulimit -u)",
+            remedy: "raise the limit on threads (ulimit -u)",
         })?;
         Ok(LogFiles {
             shared,
@@ -133,14 +133,14 @@ impl LogFiles {
     /// The failure that has stopped the log, if one has.
     #[must_use]
     pub fn stopped(&self) -> Option<StorageError> {
-        let visible = self.shared.visible.lock();
-        visible.stopped.clone()
+        let state = self.shared.state.lock();
+        state.stopped.clone()
     }
 
     /// The first damage that a read has found, if there was some.
     #[must_use]
-    pub fn damage(&self) -> Option<StorageError> {
-        self.shared.damage.first()
+    pub fn corruption(&self) -> Option<StorageError> {
+        self.shared.corruption.first()
     }
 
     /// Waits until all calls are answered and releases the log; later calls report [`StorageError::Closed`]. Closing twice is
@@ -150,26 +150,27 @@ impl LogFiles {
         let Some(thread) = writer.take() else {
             return Ok(());
         };
-        self.shared.visible.lock().closing = true;
+        self.shared.state.lock().closing = true;
         self.shared.work.notify_all();
         thread.join().map_err(|_| StorageError::Corrupt {
-            what: "the log writer panicked, see its message".to_owned(),
-            place: Place::Files {
-                path: self.shared.disk.folder().to_owned(),
+            detail: "the log writer panicked, see its message".to_owned(),
+            location: StorageLocation::Files {
+                path: self.shared.disk.dir().to_owned(),
             },
         })?;
         self.shared.disk.unlock();
-        self.stopped().map_or(Ok(()), |cause| Err(cause.stopping()))
+        self.stopped()
+            .map_or(Ok(()), |cause| Err(cause.to_stopped()))
     }
 }
 
-impl Shared {
+impl SharedLog {
     /// Remembers the first failure, which refuses all later writes.
     pub(crate) fn stop(&self, error: &StorageError) {
-        let mut visible = self.visible.lock();
-        if visible.stopped.is_none() {
+        let mut state = self.state.lock();
+        if state.stopped.is_none() {
             tracing::error!(%error, "the log takes no more writes");
-            visible.stopped = Some(error.root().clone());
+            state.stopped = Some(error.root().clone());
         }
     }
 }

@@ -54,17 +54,17 @@ pub(crate) struct FrameHeader {
 
 /// Why bytes are no header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unreadable {
+pub(crate) enum HeaderError {
     /// They are no header, or a damaged one.
-    Damaged,
+    Invalid,
     /// A newer release wrote it.
     Newer(u8),
 }
 
 /// One thing that a batch does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Item<'a> {
-    Append(Entries<'a>),
+pub(crate) enum TableItem<'a> {
+    Append(EntryRange<'a>),
     Truncate {
         group: u64,
         last_kept: u64,
@@ -83,18 +83,18 @@ pub(crate) enum Item<'a> {
         purged_through: u64,
         last: u64,
     },
-    Rewritten(Entries<'a>),
+    Rewritten(EntryRange<'a>),
 }
 
 /// Consecutive entries of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Entries<'a> {
+pub(crate) struct EntryRange<'a> {
     pub(crate) group: u64,
     pub(crate) first: u64,
     lengths: &'a [u8],
 }
 
-impl Entries<'_> {
+impl EntryRange<'_> {
     /// Each entry's index and the bytes of its record.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, u32)> {
         let (lengths, _) = self.lengths.as_chunks::<4>();
@@ -116,13 +116,13 @@ impl SegmentHeader {
         out
     }
 
-    pub(crate) fn decode(bytes: &[u8; SEGMENT_HEADER_BYTES]) -> Result<SegmentHeader, Unreadable> {
+    pub(crate) fn decode(bytes: &[u8; SEGMENT_HEADER_BYTES]) -> Result<SegmentHeader, HeaderError> {
         let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..]);
         if bytes[..8] != SEGMENT_MAGIC || u32_at(bytes, 12) != Some(crc) {
-            return Err(Unreadable::Damaged);
+            return Err(HeaderError::Invalid);
         }
         if bytes[8] != VERSION {
-            return Err(Unreadable::Newer(bytes[8]));
+            return Err(HeaderError::Newer(bytes[8]));
         }
         Ok(SegmentHeader {
             segment: u32_at(bytes, 16).unwrap_or_default(),
@@ -148,14 +148,16 @@ impl FrameHeader {
     }
 
     /// Reads the header at the beginning of the bytes.
-    pub(crate) fn decode(bytes: &[u8], salt: u64) -> Result<FrameHeader, Unreadable> {
-        let bytes = bytes.get(..FRAME_HEADER_BYTES).ok_or(Unreadable::Damaged)?;
+    pub(crate) fn decode(bytes: &[u8], salt: u64) -> Result<FrameHeader, HeaderError> {
+        let bytes = bytes
+            .get(..FRAME_HEADER_BYTES)
+            .ok_or(HeaderError::Invalid)?;
         let crc = crc32c::crc32c_append(crc32c::crc32c(&salt.to_le_bytes()), &bytes[8..]);
         if bytes[..4] != FRAME_MAGIC || u32_at(bytes, 4) != Some(crc) {
-            return Err(Unreadable::Damaged);
+            return Err(HeaderError::Invalid);
         }
         if bytes[8] != VERSION {
-            return Err(Unreadable::Newer(bytes[8]));
+            return Err(HeaderError::Newer(bytes[8]));
         }
         Ok(FrameHeader {
             table_crc: u32_at(bytes, 12).unwrap_or_default(),
@@ -172,12 +174,14 @@ impl FrameHeader {
 }
 
 /// The items of a table; an error where it is malformed.
-pub(crate) fn items(mut table: &[u8]) -> impl Iterator<Item = Result<Item<'_>, Malformed>> {
+pub(crate) fn items(
+    mut table: &[u8],
+) -> impl Iterator<Item = Result<TableItem<'_>, MalformedTable>> {
     std::iter::from_fn(move || {
         if table.is_empty() {
             return None;
         }
-        let item = item(&mut table).ok_or(Malformed);
+        let item = item(&mut table).ok_or(MalformedTable);
         if item.is_err() {
             table = &[];
         }
@@ -187,18 +191,18 @@ pub(crate) fn items(mut table: &[u8]) -> impl Iterator<Item = Result<Item<'_>, M
 
 /// A table whose checksum is right but that makes no sense.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Malformed;
+pub(crate) struct MalformedTable;
 
-fn item<'a>(table: &mut &'a [u8]) -> Option<Item<'a>> {
+fn item<'a>(table: &mut &'a [u8]) -> Option<TableItem<'a>> {
     let kind = take(table, 1)?.first().copied()?;
     let group = take_u64(table)?;
     Some(match kind {
-        APPEND => Item::Append(entries(table, group)?),
-        TRUNCATE => Item::Truncate {
+        APPEND => TableItem::Append(entries(table, group)?),
+        TRUNCATE => TableItem::Truncate {
             group,
             last_kept: take_u64(table)?,
         },
-        PURGE => Item::Purge {
+        PURGE => TableItem::Purge {
             group,
             through: take_u64(table)?,
         },
@@ -206,18 +210,18 @@ fn item<'a>(table: &mut &'a [u8]) -> Option<Item<'a>> {
             let bytes = take(table, 2)?;
             let bytes = usize::from(u16::from_le_bytes(bytes.try_into().ok()?));
             let name = std::str::from_utf8(take(table, bytes)?).ok()?;
-            Item::Record {
+            TableItem::Record {
                 group,
                 name,
                 bytes: take_u32(table)?,
             }
         }
-        BOUNDS => Item::Bounds {
+        BOUNDS => TableItem::Bounds {
             group,
             purged_through: take_u64(table)?,
             last: take_u64(table)?,
         },
-        REWRITTEN => Item::Rewritten(entries(table, group)?),
+        REWRITTEN => TableItem::Rewritten(entries(table, group)?),
         _ => return None,
     })
 }
@@ -229,11 +233,11 @@ const RECORD: u8 = 4;
 const BOUNDS: u8 = 5;
 const REWRITTEN: u8 = 6;
 
-fn entries<'a>(table: &mut &'a [u8], group: u64) -> Option<Entries<'a>> {
+fn entries<'a>(table: &mut &'a [u8], group: u64) -> Option<EntryRange<'a>> {
     let first = take_u64(table)?;
     let count = take_u32(table)? as usize;
     let lengths = take(table, count.checked_mul(4)?)?;
-    Some(Entries {
+    Some(EntryRange {
         group,
         first,
         lengths,
@@ -266,18 +270,18 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 
 /// Puts a frame together. Its buffers are used again for the next one.
 #[derive(Default)]
-pub(crate) struct Builder {
+pub(crate) struct FrameBuilder {
     /// Header and table.
     head: Vec<u8>,
     /// Copied pieces of the body.
     copied: Vec<u8>,
-    parts: Vec<Part>,
+    parts: Vec<BodyPart>,
     body_bytes: u64,
     /// Where the count of the entries that are being added stands.
     count_at: usize,
 }
 
-enum Part {
+enum BodyPart {
     /// Up to here of `copied`, from where the part before ended.
     Copied {
         until: usize,
@@ -285,7 +289,7 @@ enum Part {
     Shared(Bytes),
 }
 
-impl Builder {
+impl FrameBuilder {
     pub(crate) fn clear(&mut self) {
         self.head.clear();
         self.head.resize(FRAME_HEADER_BYTES, 0);
@@ -371,12 +375,12 @@ impl Builder {
         let mut from = 0;
         for part in &self.parts {
             let bytes = match part {
-                Part::Copied { until } => {
+                BodyPart::Copied { until } => {
                     let bytes = self.copied.get(from..*until).unwrap_or_default();
                     from = *until;
                     bytes
                 }
-                Part::Shared(bytes) => bytes,
+                BodyPart::Shared(bytes) => bytes,
             };
             slices.push(std::io::IoSlice::new(bytes));
         }
@@ -423,7 +427,7 @@ impl Builder {
             self.copy(bytes);
         } else {
             self.body_bytes += bytes.len() as u64;
-            self.parts.push(Part::Shared(bytes.clone()));
+            self.parts.push(BodyPart::Shared(bytes.clone()));
         }
     }
 
@@ -432,8 +436,8 @@ impl Builder {
         self.body_bytes += bytes.len() as u64;
         let end = self.copied.len();
         match self.parts.last_mut() {
-            Some(Part::Copied { until }) => *until = end,
-            Some(Part::Shared(_)) | None => self.parts.push(Part::Copied { until: end }),
+            Some(BodyPart::Copied { until }) => *until = end,
+            Some(BodyPart::Shared(_)) | None => self.parts.push(BodyPart::Copied { until: end }),
         }
     }
 }
@@ -443,7 +447,7 @@ mod tests {
     use super::*;
 
     fn built(number: u64, salt: u64) -> Vec<u8> {
-        let mut builder = Builder::default();
+        let mut builder = FrameBuilder::default();
         builder.clear();
         builder.bounds(7, 3, 9);
         builder.append(7, 10);
@@ -475,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_built_is_read_again() {
+    fn built_frame_round_trips() {
         let frame = built(5, 77);
         let header = FrameHeader::decode(&frame, 77).unwrap();
         assert_eq!(
@@ -484,15 +488,15 @@ mod tests {
         );
         let table = &frame[FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + header.table_bytes as usize];
         assert_eq!(crc32c::crc32c(table), header.table_crc);
-        let items: Vec<Item<'_>> = items(table).map(|item| item.unwrap()).collect();
-        let Item::Append(appended) = items[1] else {
+        let items: Vec<TableItem<'_>> = items(table).map(|item| item.unwrap()).collect();
+        let TableItem::Append(appended) = items[1] else {
             panic!("{items:?}")
         };
         let lengths: Vec<(u64, u32)> = appended.iter().collect();
         assert_eq!((appended.group, lengths), (7, vec![(10, 13), (11, 4106)]));
         assert_eq!(
             items[0],
-            Item::Bounds {
+            TableItem::Bounds {
                 group: 7,
                 purged_through: 3,
                 last: 9
@@ -500,7 +504,7 @@ mod tests {
         );
         assert_eq!(
             items[2],
-            Item::Record {
+            TableItem::Record {
                 group: 7,
                 name: "vote",
                 bytes: 11
@@ -508,19 +512,19 @@ mod tests {
         );
         assert_eq!(
             items[3],
-            Item::Truncate {
+            TableItem::Truncate {
                 group: 7,
                 last_kept: 10
             }
         );
         assert_eq!(
             items[4],
-            Item::Purge {
+            TableItem::Purge {
                 group: 7,
                 through: 4
             }
         );
-        let Item::Rewritten(moved) = items[5] else {
+        let TableItem::Rewritten(moved) = items[5] else {
             panic!("{items:?}")
         };
         assert_eq!((moved.group, moved.iter().next()), (8, Some((2, 8))));
@@ -528,9 +532,9 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_none_with_another_salt_or_a_flipped_bit() {
+    fn header_with_wrong_salt_or_flipped_bit_is_rejected() {
         let frame = built(5, 77);
-        assert_eq!(FrameHeader::decode(&frame, 78), Err(Unreadable::Damaged));
+        assert_eq!(FrameHeader::decode(&frame, 78), Err(HeaderError::Invalid));
         for bit in 0..FRAME_HEADER_BYTES * 8 {
             let mut bad = frame.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -568,7 +572,7 @@ mod tests {
     const FRAME_GOLDEN: u32 = 3_636_825_485;
 
     #[test]
-    fn a_cut_table_is_malformed() {
+    fn truncated_table_is_malformed() {
         let frame = built(5, 77);
         let header = FrameHeader::decode(&frame, 77).unwrap();
         let table = &frame[FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + header.table_bytes as usize];

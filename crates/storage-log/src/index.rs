@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use warren_storage::LogBounds;
 
-use crate::frame::{self, Entries, Item, Malformed};
+use crate::frame::{self, EntryRange, MalformedTable, TableItem};
 
 /// Where a record lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Location {
+pub(crate) struct RecordLocation {
     /// The segment, 0 if the place is not known.
     pub(crate) segment: u32,
     /// Bytes of the record with its header.
@@ -26,7 +26,7 @@ pub(crate) struct Location {
     pub(crate) offset: u64,
 }
 
-const UNKNOWN: Location = Location {
+const UNKNOWN: RecordLocation = RecordLocation {
     segment: 0,
     bytes: 0,
     offset: 0,
@@ -36,28 +36,28 @@ const UNKNOWN: Location = Location {
 const SPARE_ENTRIES: usize = 4096;
 
 #[derive(Debug, Default)]
-pub(crate) struct Index {
-    groups: BTreeMap<u64, Group>,
+pub(crate) struct LogIndex {
+    groups: BTreeMap<u64, GroupIndex>,
     /// The live data in each segment that is there.
-    live: BTreeMap<u32, Live>,
+    live: BTreeMap<u32, LiveData>,
 }
 
 #[derive(Debug, Default)]
-struct Group {
+struct GroupIndex {
     purged_through: u64,
     /// From the first index that is not purged on.
-    entries: VecDeque<Location>,
-    records: BTreeMap<String, Location>,
+    entries: VecDeque<RecordLocation>,
+    records: BTreeMap<String, RecordLocation>,
 }
 
 /// Entries alive in a segment. Small records do not count: each new segment repeats them.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Live {
+pub(crate) struct LiveData {
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
 }
 
-impl Group {
+impl GroupIndex {
     fn last(&self) -> u64 {
         self.purged_through + self.entries.len() as u64
     }
@@ -69,7 +69,7 @@ impl Group {
     }
 }
 
-impl Index {
+impl LogIndex {
     pub(crate) fn add_segment(&mut self, segment: u32) {
         self.live.entry(segment).or_default();
     }
@@ -79,7 +79,7 @@ impl Index {
     }
 
     /// The segments in which no entry is alive.
-    pub(crate) fn dead(&self) -> Vec<u32> {
+    pub(crate) fn dead_segments(&self) -> Vec<u32> {
         let dead = self.live.iter().filter(|(_, live)| live.entries == 0);
         dead.map(|(segment, _)| *segment).collect()
     }
@@ -90,15 +90,15 @@ impl Index {
         table: &[u8],
         segment: u32,
         mut offset: u64,
-    ) -> Result<(), Malformed> {
+    ) -> Result<(), MalformedTable> {
         for item in frame::items(table) {
             match item? {
-                Item::Append(entries) => self.append(entries, segment, &mut offset),
-                Item::Rewritten(entries) => self.rewritten(entries, segment, &mut offset),
-                Item::Truncate { group, last_kept } => self.truncate(group, last_kept),
-                Item::Purge { group, through } => self.purge(group, through),
-                Item::Record { group, name, bytes } => {
-                    let location = Location {
+                TableItem::Append(entries) => self.append(entries, segment, &mut offset),
+                TableItem::Rewritten(entries) => self.rewritten(entries, segment, &mut offset),
+                TableItem::Truncate { group, last_kept } => self.truncate(group, last_kept),
+                TableItem::Purge { group, through } => self.purge(group, through),
+                TableItem::Record { group, name, bytes } => {
+                    let location = RecordLocation {
                         segment,
                         bytes,
                         offset,
@@ -106,13 +106,13 @@ impl Index {
                     offset += u64::from(bytes);
                     let records = &mut self.groups.entry(group).or_default().records;
                     match records.get_mut(name) {
-                        Some(known) => *known = location,
+                        Some(existing) => *existing = location,
                         None => {
                             records.insert(name.to_owned(), location);
                         }
                     }
                 }
-                Item::Bounds {
+                TableItem::Bounds {
                     group,
                     purged_through,
                     last,
@@ -127,23 +127,23 @@ impl Index {
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = (u64, LogBounds)> {
-        self.groups.iter().map(|(group, known)| {
+        self.groups.iter().map(|(group, log)| {
             let bounds = LogBounds {
-                purged_through: known.purged_through,
-                last: known.last(),
+                purged_through: log.purged_through,
+                last: log.last(),
             };
             (*group, bounds)
         })
     }
 
-    pub(crate) fn records(&self) -> impl Iterator<Item = (u64, &str, Location)> {
-        self.groups.iter().flat_map(|(group, known)| {
-            let records = known.records.iter();
+    pub(crate) fn records(&self) -> impl Iterator<Item = (u64, &str, RecordLocation)> {
+        self.groups.iter().flat_map(|(group, log)| {
+            let records = log.records.iter();
             records.map(|(name, location)| (*group, name.as_str(), *location))
         })
     }
 
-    pub(crate) fn record(&self, group: u64, name: &str) -> Option<Location> {
+    pub(crate) fn record(&self, group: u64, name: &str) -> Option<RecordLocation> {
         self.groups.get(&group)?.records.get(name).copied()
     }
 
@@ -152,24 +152,24 @@ impl Index {
         &self,
         group: u64,
         from: u64,
-    ) -> impl Iterator<Item = Option<Location>> {
-        let known = self.groups.get(&group);
-        let known = known.and_then(|known| Some((known, known.position(from)?)));
-        let entries = known.into_iter().flat_map(|(known, skipped)| {
-            let start = skipped.min(known.entries.len());
-            known.entries.range(start..)
+    ) -> impl Iterator<Item = Option<RecordLocation>> {
+        let log = self.groups.get(&group);
+        let log = log.and_then(|log| Some((log, log.position(from)?)));
+        let entries = log.into_iter().flat_map(|(log, skipped)| {
+            let start = skipped.min(log.entries.len());
+            log.entries.range(start..)
         });
         entries.map(|location| (location.segment != 0).then_some(*location))
     }
 
     /// All entries alive in segments with at most so many live bytes, the oldest segments first, up to a budget of bytes.
     /// Segments above `segment_max` are left out. Looks at every entry once.
-    pub(crate) fn stragglers(
+    pub(crate) fn entries_to_move(
         &self,
         live_bytes_max: u64,
         bytes_max: u64,
         segments: impl Fn(u32) -> bool,
-    ) -> Vec<(u64, u64, Location)> {
+    ) -> Vec<(u64, u64, RecordLocation)> {
         let mut budget = bytes_max;
         let mut chosen = BTreeMap::new();
         for (segment, live) in &self.live {
@@ -183,9 +183,9 @@ impl Index {
             return Vec::new();
         }
         let mut found = Vec::new();
-        for (group, known) in &self.groups {
-            let indexes = known.purged_through + 1..;
-            for (index, location) in indexes.zip(&known.entries) {
+        for (group, log) in &self.groups {
+            let indexes = log.purged_through + 1..;
+            for (index, location) in indexes.zip(&log.entries) {
                 if chosen.contains_key(&location.segment) {
                     found.push((*group, index, *location));
                 }
@@ -194,16 +194,16 @@ impl Index {
         found
     }
 
-    fn append(&mut self, entries: Entries<'_>, segment: u32, offset: &mut u64) {
+    fn append(&mut self, entries: EntryRange<'_>, segment: u32, offset: &mut u64) {
         let group = entries.group;
         // Where segments in between are gone, it may replace entries that a truncation there had removed.
         self.truncate(group, entries.first.saturating_sub(1));
         self.fill(group, entries.first.saturating_sub(1));
-        let known = self.groups.entry(group).or_default();
-        let mut added = Live::default();
+        let log = self.groups.entry(group).or_default();
+        let mut added = LiveData::default();
         for (index, bytes) in entries.iter() {
-            if index > known.purged_through {
-                known.entries.push_back(Location {
+            if index > log.purged_through {
+                log.entries.push_back(RecordLocation {
                     segment,
                     bytes,
                     offset: *offset,
@@ -218,18 +218,18 @@ impl Index {
         live.bytes += added.bytes;
     }
 
-    fn rewritten(&mut self, entries: Entries<'_>, segment: u32, offset: &mut u64) {
+    fn rewritten(&mut self, entries: EntryRange<'_>, segment: u32, offset: &mut u64) {
         for (index, bytes) in entries.iter() {
-            let known = self.groups.entry(entries.group).or_default();
-            let position = known.position(index);
-            let place = position.and_then(|position| known.entries.get_mut(position));
-            if let Some(place) = place {
-                let location = Location {
+            let log = self.groups.entry(entries.group).or_default();
+            let position = log.position(index);
+            let slot = position.and_then(|position| log.entries.get_mut(position));
+            if let Some(slot) = slot {
+                let location = RecordLocation {
                     segment,
                     bytes,
                     offset: *offset,
                 };
-                let before = std::mem::replace(place, location);
+                let before = std::mem::replace(slot, location);
                 release(&mut self.live, [before]);
                 let live = self.live.entry(segment).or_default();
                 live.entries += 1;
@@ -240,42 +240,45 @@ impl Index {
     }
 
     fn truncate(&mut self, group: u64, last_kept: u64) {
-        let known = self.groups.entry(group).or_default();
-        let kept = last_kept.saturating_sub(known.purged_through);
+        let log = self.groups.entry(group).or_default();
+        let kept = last_kept.saturating_sub(log.purged_through);
         let kept = usize::try_from(kept).unwrap_or(usize::MAX);
-        if kept < known.entries.len() {
-            release(&mut self.live, known.entries.drain(kept..));
+        if kept < log.entries.len() {
+            release(&mut self.live, log.entries.drain(kept..));
         }
     }
 
     fn purge(&mut self, group: u64, through: u64) {
-        let known = self.groups.entry(group).or_default();
-        if through > known.purged_through {
-            let purged = usize::try_from(through - known.purged_through).unwrap_or(usize::MAX);
-            let purged = purged.min(known.entries.len());
-            release(&mut self.live, known.entries.drain(..purged));
-            known.purged_through = through;
+        let log = self.groups.entry(group).or_default();
+        if through > log.purged_through {
+            let purged = usize::try_from(through - log.purged_through).unwrap_or(usize::MAX);
+            let purged = purged.min(log.entries.len());
+            release(&mut self.live, log.entries.drain(..purged));
+            log.purged_through = through;
         }
-        if known.entries.len() * 4 + SPARE_ENTRIES < known.entries.capacity() {
-            known.entries.shrink_to(known.entries.len() * 2);
+        if log.entries.len() * 4 + SPARE_ENTRIES < log.entries.capacity() {
+            log.entries.shrink_to(log.entries.len() * 2);
         }
     }
 
     /// Makes the group's log end at `last` at least, with entries in unknown places.
     fn fill(&mut self, group: u64, last: u64) {
-        let known = self.groups.entry(group).or_default();
-        let length = last.saturating_sub(known.purged_through);
+        let log = self.groups.entry(group).or_default();
+        let length = last.saturating_sub(log.purged_through);
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        if length > known.entries.len() {
-            known.entries.resize(length, UNKNOWN);
+        if length > log.entries.len() {
+            log.entries.resize(length, UNKNOWN);
         }
     }
 }
 
 /// Counts entries out of their segments. Neighbours mostly share one.
-fn release(live: &mut BTreeMap<u32, Live>, locations: impl IntoIterator<Item = Location>) {
-    let mut run = (0, Live::default());
-    let mut take = |segment: u32, run: Live| {
+fn release(
+    live: &mut BTreeMap<u32, LiveData>,
+    locations: impl IntoIterator<Item = RecordLocation>,
+) {
+    let mut run = (0, LiveData::default());
+    let mut take = |segment: u32, run: LiveData| {
         if let Some(live) = live.get_mut(&segment) {
             live.entries -= run.entries;
             live.bytes -= run.bytes;
@@ -284,7 +287,7 @@ fn release(live: &mut BTreeMap<u32, Live>, locations: impl IntoIterator<Item = L
     for location in locations {
         if location.segment != run.0 {
             take(run.0, run.1);
-            run = (location.segment, Live::default());
+            run = (location.segment, LiveData::default());
         }
         run.1.entries += 1;
         run.1.bytes += u64::from(location.bytes);

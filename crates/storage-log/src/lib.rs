@@ -12,7 +12,7 @@
 //! cache only once its place is in the index; a segment is freed only after a synced frame that no longer needs it. After a
 //! failed write, also for want of room, nothing is written until the folder is opened again.
 //!
-//! Memory: the tail cache of [`Settings`], the batch that is being written, and 16 bytes an entry that is on disk.
+//! Memory: the tail cache of [`LogSettings`], the batch that is being written, and 16 bytes an entry that is on disk.
 //! Segments filled with zeros beforehand sync no faster than reserved ones. `crates/decisions.md`
 //! says why no library does this; `examples/log_append.rs` measures it.
 
@@ -34,4 +34,4 @@ mod visible;
 mod writer;
 
 pub use engine::LogFiles;
-pub use settings::Settings;
+pub use settings::LogSettings;

@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use warren_storage::StorageError;
 use warren_storage::record::{self, Address};
 
-use crate::disk::Disk;
+use crate::disk::LogDirectory;
 
 const FILE: &str = "synced-mark";
 /// The mark is stored as a record under this address, for its checksum and version.
@@ -21,22 +21,22 @@ const ADDRESS: Address<'_> = Address::Record {
     name: FILE,
 };
 
-pub(crate) struct Mark {
+pub(crate) struct SyncWatermark {
     file: File,
 }
 
-impl Mark {
-    pub(crate) fn open(disk: &Disk) -> Result<Mark, StorageError> {
+impl SyncWatermark {
+    pub(crate) fn open(disk: &LogDirectory) -> Result<SyncWatermark, StorageError> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
         let file = options
-            .open(disk.folder().join(FILE))
+            .open(disk.dir().join(FILE))
             .map_err(|error| disk.failed("open the synced mark", &error))?;
-        Ok(Mark { file })
+        Ok(SyncWatermark { file })
     }
 
     /// The number in the file; 0 if the file is new or a power loss has torn it.
-    pub(crate) fn get(&self, disk: &Disk) -> Result<u64, StorageError> {
+    pub(crate) fn get(&self, disk: &LogDirectory) -> Result<u64, StorageError> {
         let mut stored = [0; record::HEADER_BYTES + 8];
         match self.file.read_exact_at(&mut stored, 0) {
             Ok(()) => {}
@@ -49,7 +49,7 @@ impl Mark {
     }
 
     /// The frame of this number is synced.
-    pub(crate) fn set(&self, disk: &Disk, number: u64) -> Result<(), StorageError> {
+    pub(crate) fn set(&self, disk: &LogDirectory, number: u64) -> Result<(), StorageError> {
         let contents = number.to_le_bytes();
         let mut stored = [0; record::HEADER_BYTES + 8];
         stored[..record::HEADER_BYTES].copy_from_slice(&record::header(ADDRESS, &contents));

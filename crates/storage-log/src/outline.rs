@@ -9,7 +9,7 @@
 
 use warren_storage::StorageError;
 
-use crate::disk::{Disk, Kind};
+use crate::disk::{FileKind, LogDirectory};
 use crate::frame::{FRAME_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, u32_at, u64_at};
 
 const MAGIC: [u8; 8] = *b"WarrenIx";
@@ -18,7 +18,7 @@ const HEADER_BYTES: usize = 48;
 
 /// A summary of a segment's frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Outline {
+pub(crate) struct SegmentIndex {
     /// The header's place, then the frames.
     bytes: Vec<u8>,
     /// The number of its last frame; the one before its first if it has none.
@@ -27,10 +27,10 @@ pub(crate) struct Outline {
     pub(crate) end: u64,
 }
 
-impl Outline {
+impl SegmentIndex {
     /// Of a segment without frames.
-    pub(crate) fn new(header: &SegmentHeader) -> Outline {
-        Outline {
+    pub(crate) fn new(header: &SegmentHeader) -> SegmentIndex {
+        SegmentIndex {
             bytes: vec![0; HEADER_BYTES],
             last_number: header.first_number.saturating_sub(1),
             end: SEGMENT_HEADER_BYTES as u64,
@@ -53,8 +53,8 @@ impl Outline {
         std::iter::from_fn(move || {
             let offset = u64_at(rest, 0)?;
             let bytes = u32_at(rest, 8)?;
-            let (table, behind) = rest.get(12..)?.split_at_checked(bytes as usize)?;
-            rest = behind;
+            let (table, remainder) = rest.get(12..)?.split_at_checked(bytes as usize)?;
+            rest = remainder;
             let body = offset + FRAME_HEADER_BYTES as u64 + u64::from(bytes);
             Some((table, body))
         })
@@ -62,7 +62,7 @@ impl Outline {
 
     pub(crate) fn write(
         &mut self,
-        disk: &Disk,
+        disk: &LogDirectory,
         header: &SegmentHeader,
     ) -> Result<(), StorageError> {
         let out = &mut self.bytes;
@@ -74,17 +74,17 @@ impl Outline {
         out[40..48].copy_from_slice(&self.end.to_le_bytes());
         let crc = checksum(out);
         out[12..16].copy_from_slice(&crc.to_le_bytes());
-        std::fs::write(disk.path(Kind::Index, header.segment), &*out)
+        std::fs::write(disk.path(FileKind::Index, header.segment), &*out)
             .map_err(|error| disk.failed("write a segment's index", &error))
     }
 
     /// The stored outline of this segment; one without frames if none is stored or it is no good.
-    pub(crate) fn read(disk: &Disk, header: &SegmentHeader) -> Outline {
-        let bytes = std::fs::read(disk.path(Kind::Index, header.segment)).unwrap_or_default();
-        Outline::decode(bytes, header).unwrap_or_else(|| Outline::new(header))
+    pub(crate) fn read(disk: &LogDirectory, header: &SegmentHeader) -> SegmentIndex {
+        let bytes = std::fs::read(disk.path(FileKind::Index, header.segment)).unwrap_or_default();
+        SegmentIndex::decode(bytes, header).unwrap_or_else(|| SegmentIndex::new(header))
     }
 
-    fn decode(bytes: Vec<u8>, header: &SegmentHeader) -> Option<Outline> {
+    fn decode(bytes: Vec<u8>, header: &SegmentHeader) -> Option<SegmentIndex> {
         let good = bytes.len() >= HEADER_BYTES
             && bytes[..8] == MAGIC
             && bytes[8] == VERSION
@@ -92,7 +92,7 @@ impl Outline {
             && u32_at(&bytes, 16) == Some(header.segment)
             && u64_at(&bytes, 24) == Some(header.salt);
         let (last_number, end) = (u64_at(&bytes, 32)?, u64_at(&bytes, 40)?);
-        good.then_some(Outline {
+        good.then_some(SegmentIndex {
             bytes,
             last_number,
             end,
@@ -112,23 +112,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outline_of_another_segment_or_with_a_flipped_bit_is_none() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = Disk::open(folder.path()).unwrap();
+    fn foreign_or_corrupt_segment_index_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = LogDirectory::open(dir.path()).unwrap();
         let header = SegmentHeader {
             segment: 3,
             previous: 2,
             first_number: 9,
             salt: 77,
         };
-        let empty = Outline::read(&disk, &header);
+        let empty = SegmentIndex::read(&disk, &header);
         assert_eq!((empty.last_number, empty.frames().count()), (8, 0));
-        let mut outline = empty.clone();
-        outline.add(b"first", 100);
-        outline.add(b"second", 200);
-        outline.write(&disk, &header).unwrap();
-        let read = Outline::read(&disk, &header);
-        assert_eq!(read, outline);
+        let mut index = empty.clone();
+        index.add(b"first", 100);
+        index.add(b"second", 200);
+        index.write(&disk, &header).unwrap();
+        let read = SegmentIndex::read(&disk, &header);
+        assert_eq!(read, index);
         let frames: Vec<(&[u8], u64)> = read.frames().collect();
         assert_eq!(
             frames,
@@ -136,11 +136,11 @@ mod tests {
         );
         assert_eq!((read.last_number, read.end), (10, 348));
         let other = SegmentHeader { salt: 78, ..header };
-        assert_eq!(Outline::read(&disk, &other), empty);
+        assert_eq!(SegmentIndex::read(&disk, &other), empty);
         for byte in 0..read.bytes.len() {
             let mut bad = read.bytes.clone();
             bad[byte] ^= 4;
-            assert_eq!(Outline::decode(bad, &header), None, "byte {byte}");
+            assert_eq!(SegmentIndex::decode(bad, &header), None, "byte {byte}");
         }
     }
 }

@@ -6,18 +6,18 @@ use std::sync::{Arc, Weak};
 
 use warren_storage::StorageError;
 
-use crate::disk::Disk;
+use crate::disk::LogDirectory;
 
-pub(crate) struct Segments {
+pub(crate) struct SegmentFiles {
     files: BTreeMap<u32, Weak<File>>,
     /// Files kept open, in the order in which they were opened.
     open: VecDeque<(u32, Arc<File>)>,
     open_max: usize,
 }
 
-impl Segments {
-    pub(crate) fn new(open_max: usize) -> Segments {
-        Segments {
+impl SegmentFiles {
+    pub(crate) fn new(open_max: usize) -> SegmentFiles {
+        SegmentFiles {
             files: BTreeMap::new(),
             open: VecDeque::new(),
             open_max: open_max.max(1),
@@ -29,7 +29,11 @@ impl Segments {
         self.files.insert(segment, Arc::downgrade(file));
     }
 
-    pub(crate) fn get(&mut self, disk: &Disk, segment: u32) -> Result<Arc<File>, StorageError> {
+    pub(crate) fn get(
+        &mut self,
+        disk: &LogDirectory,
+        segment: u32,
+    ) -> Result<Arc<File>, StorageError> {
         if let Some(file) = self.files.get(&segment).and_then(Weak::upgrade) {
             return Ok(file);
         }

@@ -2,7 +2,7 @@
 
 /// Sizes in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Settings {
+pub struct LogSettings {
     /// Newest log entries kept in memory for replication and consumers, over all groups. Entries that wait for a sync come on top.
     pub tail_cache_bytes: usize,
     /// The most that one sync covers, unless a single call is larger.
@@ -15,9 +15,9 @@ pub struct Settings {
     pub open_segments: usize,
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
+impl Default for LogSettings {
+    fn default() -> LogSettings {
+        LogSettings {
             tail_cache_bytes: 32 << 20,
             batch_bytes: 8 << 20,
             segment_bytes: 64 << 20,

@@ -65,7 +65,7 @@ impl TailCache {
 
     /// Removes the entries above `last_kept`.
     pub(crate) fn truncate(&mut self, group: u64, last_kept: u64) {
-        self.change(group, |tail| {
+        self.update_tail(group, |tail| {
             let kept = last_kept.saturating_add(1).saturating_sub(tail.first);
             let kept = usize::try_from(kept)
                 .unwrap_or(usize::MAX)
@@ -79,7 +79,7 @@ impl TailCache {
 
     /// Removes the entries up to `through`.
     pub(crate) fn purge(&mut self, group: u64, through: u64) {
-        self.change(group, |tail| {
+        self.update_tail(group, |tail| {
             let purged = through.saturating_add(1).saturating_sub(tail.first);
             let purged = usize::try_from(purged)
                 .unwrap_or(usize::MAX)
@@ -93,7 +93,7 @@ impl TailCache {
     }
 
     /// All calls up to this number are on disk: their entries may go.
-    pub(crate) fn written(&mut self, number: u64) {
+    pub(crate) fn set_written(&mut self, number: u64) {
         self.written = number;
         self.evict();
     }
@@ -136,7 +136,7 @@ impl TailCache {
             if number > self.written {
                 return;
             }
-            self.change(group, |tail| {
+            self.update_tail(group, |tail| {
                 tail.first += 1;
                 tail.entries
                     .pop_front()
@@ -146,7 +146,7 @@ impl TailCache {
     }
 
     /// Changes a tail by what returns the bytes it frees, and keeps the rest in step.
-    fn change(&mut self, group: u64, free: impl FnOnce(&mut Tail) -> usize) {
+    fn update_tail(&mut self, group: u64, free: impl FnOnce(&mut Tail) -> usize) {
         let Some(tail) = self.tails.get_mut(&group) else {
             return;
         };
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_written_stays_and_the_oldest_goes_first() {
+    fn eviction_is_oldest_first_and_spares_unwritten_entries() {
         let mut cache = TailCache::new(4 * (100 + ENTRY_OVERHEAD_BYTES));
         cache.append(1, 7, &entries(1..=3));
         cache.append(2, 8, &entries(5..=7));
@@ -201,7 +201,7 @@ mod tests {
             (indexes(&cache, 7), indexes(&cache, 8)),
             (vec![1, 2, 3, 4], vec![5, 6, 7])
         );
-        cache.written(1);
+        cache.set_written(1);
         assert_eq!(
             (indexes(&cache, 7), indexes(&cache, 8)),
             (vec![4], vec![5, 6, 7])
@@ -212,7 +212,7 @@ mod tests {
             (vec![4], vec![5, 6, 7]),
             "call 2 is not written yet"
         );
-        cache.written(4);
+        cache.set_written(4);
         assert_eq!(
             (indexes(&cache, 7), indexes(&cache, 8), indexes(&cache, 9)),
             (vec![4], vec![7], vec![1, 2])
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn truncating_and_purging_free_what_they_remove() {
+    fn truncate_and_purge_free_cached_bytes() {
         let mut cache = TailCache::new(1 << 20);
         cache.append(1, 7, &entries(1..=9));
         cache.truncate(7, 6);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_stop_where_they_are_told() {
+    fn reads_respect_range_and_budget() {
         let mut cache = TailCache::new(1 << 20);
         cache.append(1, 7, &entries(5..=9));
         let read = |from, until, most: usize| -> Vec<u64> {

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use warren_storage::record::{self, Address};
-use warren_storage::{LogBounds, LogEntry, Place, StorageError};
+use warren_storage::{LogBounds, LogEntry, StorageError, StorageLocation};
 
 use crate::disk::Faults;
 use crate::frame::FRAME_MAGIC;
-use crate::{LogFiles, Settings};
+use crate::{LogFiles, LogSettings};
 
-type Answer = Result<(), StorageError>;
+type WriteResult = Result<(), StorageError>;
 
-const SMALL: Settings = Settings {
+const SMALL: LogSettings = LogSettings {
     tail_cache_bytes: 0,
     batch_bytes: 1 << 20,
     segment_bytes: 64 << 10,
@@ -26,8 +26,8 @@ const SMALL: Settings = Settings {
 const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
 
-fn open(folder: &Path) -> Result<LogFiles, StorageError> {
-    LogFiles::open(folder, &SMALL)
+fn open(dir: &Path) -> Result<LogFiles, StorageError> {
+    LogFiles::open(dir, &SMALL)
 }
 
 fn contents(group: u64, index: u64) -> Bytes {
@@ -43,27 +43,27 @@ fn entries(group: u64, indexes: std::ops::RangeInclusive<u64>) -> Vec<LogEntry> 
 }
 
 /// Makes a call and gives what will be its answer.
-fn begin(call: impl FnOnce(warren_storage::Done)) -> Receiver<Answer> {
+fn begin(call: impl FnOnce(warren_storage::WriteCallback)) -> Receiver<WriteResult> {
     let (sender, receiver) = channel();
-    call(Box::new(move |answer| sender.send(answer).unwrap()));
+    call(Box::new(move |result| sender.send(result).unwrap()));
     receiver
 }
 
-fn wait(answer: &Receiver<Answer>) -> Answer {
-    answer.recv_timeout(Duration::from_secs(30)).unwrap()
+fn wait(result: &Receiver<WriteResult>) -> WriteResult {
+    result.recv_timeout(Duration::from_secs(30)).unwrap()
 }
 
-fn append(files: &LogFiles, group: u64, indexes: std::ops::RangeInclusive<u64>) -> Answer {
+fn append(files: &LogFiles, group: u64, indexes: std::ops::RangeInclusive<u64>) -> WriteResult {
     wait(&begin(|done| {
         files.log().append(group, entries(group, indexes), done)
     }))
 }
 
-fn purge(files: &LogFiles, group: u64, through: u64) -> Answer {
+fn purge(files: &LogFiles, group: u64, through: u64) -> WriteResult {
     wait(&begin(|done| files.log().purge(group, through, done)))
 }
 
-fn put(files: &LogFiles, group: u64, value: &'static str) -> Answer {
+fn put(files: &LogFiles, group: u64, value: &'static str) -> WriteResult {
     let value = Bytes::from(value);
     wait(&begin(|done| {
         files.log().put_record(group, "vote", value, done)
@@ -78,8 +78,8 @@ fn faults(files: &LogFiles, faults: Faults) {
     files.set_faults(faults);
 }
 
-fn named(folder: &Path, extension: &str) -> Vec<PathBuf> {
-    let files = std::fs::read_dir(folder).unwrap();
+fn files_with_extension(dir: &Path, extension: &str) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(dir).unwrap();
     let paths = files.map(|entry| entry.unwrap().path());
     let mut paths: Vec<PathBuf> = paths
         .filter(|path| path.extension().is_some_and(|found| found == extension))
@@ -89,19 +89,19 @@ fn named(folder: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 /// Copies the folder as a killed process leaves it. Dead segments may go meanwhile: then all over again.
-fn copied(folder: &Path) -> tempfile::TempDir {
+fn copied(dir: &Path) -> tempfile::TempDir {
     loop {
         let copy = tempfile::tempdir().unwrap();
-        match copy_into(folder, copy.path()) {
+        match copy_into(dir, copy.path()) {
             Ok(()) => return copy,
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{error}"),
         }
     }
 }
 
-fn copy_into(folder: &Path, copy: &Path) -> std::io::Result<()> {
+fn copy_into(dir: &Path, copy: &Path) -> std::io::Result<()> {
     let mut paths = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         paths.push(entry?.path());
     }
     for path in &paths {
@@ -128,28 +128,28 @@ fn flip(path: &Path, at: u64) {
 }
 
 #[test]
-fn a_crash_in_the_middle_of_a_frame_loses_that_frame_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+fn torn_frame_loses_only_that_frame() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     append(&files, 1, 1..=3).unwrap();
     put(&files, 1, "me").unwrap();
-    let before = copied(folder.path());
+    let before = copied(dir.path());
     append(&files, 1, 4..=8).unwrap();
-    let after = copied(folder.path());
+    let after = copied(dir.path());
     drop(files);
-    let segment = &named(after.path(), "segment")[0];
+    let segment = &files_with_extension(after.path(), "segment")[0];
     let whole = std::fs::read(segment).unwrap();
     let begin = *frames(&whole).last().unwrap();
     let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     // The mark is as old as it was when the power went, or lost.
-    let mark = std::fs::read(before.path().join("synced-mark")).unwrap();
+    let watermark = std::fs::read(before.path().join("synced-mark")).unwrap();
     for cut in (begin..end).step_by(97).chain([end - 1, end]) {
         for lost in [b'\0', 0xa5] {
             let mut torn = whole.clone();
             torn[cut..end].fill(lost);
             std::fs::write(segment, torn).unwrap();
-            let mark = if lost == 0 { &mark[..] } else { b"" };
-            std::fs::write(after.path().join("synced-mark"), mark).unwrap();
+            let watermark = if lost == 0 { &watermark[..] } else { b"" };
+            std::fs::write(after.path().join("synced-mark"), watermark).unwrap();
             let files = open(after.path()).unwrap();
             let last = if cut == end { 8 } else { 3 };
             assert_eq!(all(&files, 1), entries(1, 1..=last), "cut at {cut}");
@@ -161,8 +161,8 @@ fn a_crash_in_the_middle_of_a_frame_loses_that_frame_alone() {
             drop(files);
             let files = open(again.path()).unwrap();
             assert_eq!(all(&files, 1), entries(1, 1..=last + 1), "cut at {cut}");
-            let outline = named(after.path(), "index");
-            outline
+            let index_files = files_with_extension(after.path(), "index");
+            index_files
                 .iter()
                 .for_each(|path| std::fs::remove_file(path).unwrap());
         }
@@ -170,34 +170,34 @@ fn a_crash_in_the_middle_of_a_frame_loses_that_frame_alone() {
 }
 
 #[test]
-fn what_was_synced_and_has_rotted_is_never_lost_in_silence() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+fn corrupt_synced_frame_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     for index in 1..=20 {
         append(&files, 1, index..=index).unwrap();
     }
-    let copy = copied(folder.path());
+    let copy = copied(dir.path());
     drop(files);
-    let segment = &named(copy.path(), "segment")[0];
+    let segment = &files_with_extension(copy.path(), "segment")[0];
     let whole = std::fs::read(segment).unwrap();
     let frames = frames(&whole);
     assert_eq!(frames.len(), 20);
-    let mark = std::fs::read(copy.path().join("synced-mark")).unwrap();
-    for (frame, with_mark) in [(10, true), (10, false), (19, true)] {
-        let mark: &[u8] = if with_mark { &mark } else { b"" };
+    let watermark = std::fs::read(copy.path().join("synced-mark")).unwrap();
+    for (frame, with_watermark) in [(10, true), (10, false), (19, true)] {
+        let watermark: &[u8] = if with_watermark { &watermark } else { b"" };
         // In a frame's header, and in its table.
         for at in [20, 45] {
             let mut bad = whole.clone();
             bad[frames[frame] + at] ^= 1;
             std::fs::write(segment, bad).unwrap();
-            std::fs::write(copy.path().join("synced-mark"), mark).unwrap();
+            std::fs::write(copy.path().join("synced-mark"), watermark).unwrap();
             for _ in 0..2 {
                 let error = open(copy.path()).err().expect("entries are lost");
-                let place = Place::Files {
+                let location = StorageLocation::Files {
                     path: copy.path().to_owned(),
                 };
                 assert!(
-                    matches!(&error, StorageError::Corrupt { place: at, .. } if *at == place),
+                    matches!(&error, StorageError::Corrupt { location: at, .. } if *at == location),
                     "{error}"
                 );
                 let text = error.to_string();
@@ -210,15 +210,15 @@ fn what_was_synced_and_has_rotted_is_never_lost_in_silence() {
     let mut bad = whole.clone();
     bad[frames[10] + 200] ^= 1;
     std::fs::write(segment, bad).unwrap();
-    std::fs::write(copy.path().join("synced-mark"), &mark).unwrap();
+    std::fs::write(copy.path().join("synced-mark"), &watermark).unwrap();
     let files = open(copy.path()).unwrap();
-    let place = Place::LogEntry {
+    let location = StorageLocation::LogEntry {
         group: 1,
         index: 11,
     };
     let read = files.log().read(1, 11, 12, 0);
     assert!(
-        matches!(&read, Err(StorageError::Corrupt { place: at, .. }) if *at == place),
+        matches!(&read, Err(StorageError::Corrupt { location: at, .. }) if *at == location),
         "{read:?}"
     );
     let good = files.log().read(1, 12, 30, usize::MAX).unwrap();
@@ -226,24 +226,24 @@ fn what_was_synced_and_has_rotted_is_never_lost_in_silence() {
 }
 
 #[test]
-fn many_segments_open_with_and_without_their_outlines() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+fn segments_recover_with_and_without_index_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     for index in 1..=300 {
         append(&files, index % 3, index.div_ceil(3)..=index.div_ceil(3)).unwrap();
     }
     wait(&begin(|done| files.log().truncate_after(2, 90, done))).unwrap();
-    let copy = copied(folder.path());
+    let copy = copied(dir.path());
     files.close().unwrap();
-    assert!(named(folder.path(), "segment").len() > 3);
-    for (path, outlines) in [
-        (folder.path(), true),
+    assert!(files_with_extension(dir.path(), "segment").len() > 3);
+    for (path, with_indexes) in [
+        (dir.path(), true),
         (copy.path(), true),
         (copy.path(), false),
     ] {
-        if !outlines {
-            let outline = named(path, "index");
-            outline
+        if !with_indexes {
+            let index_files = files_with_extension(path, "index");
+            index_files
                 .iter()
                 .for_each(|path| std::fs::remove_file(path).unwrap());
         }
@@ -253,29 +253,29 @@ fn many_segments_open_with_and_without_their_outlines() {
         assert_eq!(all(&files, 2), entries(2, 1..=90));
     }
     // One is gone: its entries are missing, not replaced by others.
-    std::fs::remove_file(&named(folder.path(), "segment")[2]).unwrap();
-    let files = open(folder.path()).unwrap();
+    std::fs::remove_file(&files_with_extension(dir.path(), "segment")[2]).unwrap();
+    let files = open(dir.path()).unwrap();
     assert_eq!(files.log().bounds(1).unwrap().last, 100);
     let read = files.log().read(1, 1, 200, usize::MAX);
     let missing = matches!(
         &read,
         Err(StorageError::Corrupt {
-            place: Place::LogEntry { group: 1, .. },
+            location: StorageLocation::LogEntry { group: 1, .. },
             ..
         })
     );
     assert!(missing, "{read:?}");
     drop(files);
     // A damaged header in between is named.
-    flip(&named(folder.path(), "segment")[1], 20);
-    let error = open(folder.path()).err().unwrap().to_string();
+    flip(&files_with_extension(dir.path(), "segment")[1], 20);
+    let error = open(dir.path()).err().unwrap().to_string();
     assert!(error.contains("no readable header"), "{error}");
 }
 
 #[test]
-fn a_slow_group_keeps_no_segment_for_ever() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut files = open(folder.path()).unwrap();
+fn idle_group_does_not_pin_old_segments() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut files = open(dir.path()).unwrap();
     append(&files, 7, 1..=2).unwrap();
     put(&files, 8, "old").unwrap();
     purge(&files, 9, 1000).unwrap();
@@ -286,10 +286,10 @@ fn a_slow_group_keeps_no_segment_for_ever() {
             append(&files, 1, index..=index).unwrap();
         }
         purge(&files, 1, round * 40 - 2).unwrap();
-        let copy = copied(folder.path());
+        let copy = copied(dir.path());
         if round % 2 == 0 {
             drop(files);
-            files = open(folder.path()).unwrap();
+            files = open(dir.path()).unwrap();
         }
         let killed = open(copy.path()).unwrap();
         for files in [&files, &killed] {
@@ -304,16 +304,16 @@ fn a_slow_group_keeps_no_segment_for_ever() {
             assert_eq!(files.log().bounds(9).unwrap(), bounds);
         }
     }
-    let segments = named(folder.path(), "segment");
+    let segments = files_with_extension(dir.path(), "segment");
     assert!(segments.len() <= 3, "{segments:?}");
-    assert!(named(folder.path(), "spare").len() <= 1);
-    assert!(named(folder.path(), "index").len() <= segments.len());
+    assert!(files_with_extension(dir.path(), "spare").len() <= 1);
+    assert!(files_with_extension(dir.path(), "index").len() <= segments.len());
 }
 
 #[test]
-fn segments_with_much_alive_stay() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+fn mostly_live_segments_are_not_rewritten() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     for index in 1..=400 {
         append(&files, index % 2, index.div_ceil(2)..=index.div_ceil(2)).unwrap();
         purge(&files, 0, index / 2).unwrap();
@@ -323,11 +323,11 @@ fn segments_with_much_alive_stay() {
 }
 
 #[test]
-fn a_rotten_entry_stays_in_its_segment_and_is_found_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+fn corrupt_entry_is_not_moved_and_stays_detectable() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     append(&files, 7, 1..=2).unwrap();
-    let segment = &named(folder.path(), "segment")[0];
+    let segment = &files_with_extension(dir.path(), "segment")[0];
     let address = Address::Entry { group: 7, index: 1 };
     let header = record::header(address, &contents(7, 1));
     let bytes = std::fs::read(segment).unwrap();
@@ -339,19 +339,19 @@ fn a_rotten_entry_stays_in_its_segment_and_is_found_again() {
     }
     assert!(files.entries_moved() > 0);
     drop(files);
-    let files = open(folder.path()).unwrap();
+    let files = open(dir.path()).unwrap();
     let read = files.log().read(7, 1, 2, 0);
-    let place = Place::LogEntry { group: 7, index: 1 };
+    let location = StorageLocation::LogEntry { group: 7, index: 1 };
     assert!(
-        matches!(&read, Err(StorageError::Corrupt { place: at, .. }) if *at == place),
+        matches!(&read, Err(StorageError::Corrupt { location: at, .. }) if *at == location),
         "{read:?}"
     );
     assert_eq!(files.log().read(7, 2, 3, 0).unwrap(), entries(7, 2..=2));
 }
 
 #[test]
-fn a_full_disk_refuses_until_the_folder_is_opened_again() {
-    for (what, fault) in [
+fn full_disk_refuses_writes_until_reopened() {
+    for (case, fault) in [
         (
             "no new segment",
             Faults {
@@ -368,8 +368,8 @@ fn a_full_disk_refuses_until_the_folder_is_opened_again() {
             },
         ),
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        let files = open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let files = open(dir.path()).unwrap();
         let mut last = 5;
         append(&files, 1, 1..=5).unwrap();
         put(&files, 1, "me").unwrap();
@@ -382,25 +382,25 @@ fn a_full_disk_refuses_until_the_folder_is_opened_again() {
         };
         assert!(
             matches!(error, StorageError::Full { .. }),
-            "{what}: {error}"
+            "{case}: {error}"
         );
         let later = put(&files, 1, "you").unwrap_err();
-        assert_eq!(later, error.stopping(), "{what}");
+        assert_eq!(later, error.to_stopped(), "{case}");
         faults(&files, Faults::default());
         assert!(
             append(&files, 1, last + 1..=last + 1).is_err(),
-            "{what}: it takes no more, although there is room"
+            "{case}: it takes no more, although there is room"
         );
 
-        let copy = copied(folder.path());
+        let copy = copied(dir.path());
         drop(files);
         let killed = open(copy.path()).unwrap();
-        let files = open(folder.path()).unwrap();
+        let files = open(dir.path()).unwrap();
         for opened in [&killed, &files] {
             assert_eq!(
                 all(opened, 1),
                 entries(1, 1..=last),
-                "{what}: what was refused is gone"
+                "{case}: what was refused is gone"
             );
         }
         let vote = files.log().get_record(1, "vote").unwrap();
@@ -408,19 +408,19 @@ fn a_full_disk_refuses_until_the_folder_is_opened_again() {
         for index in last + 1..=last + 100 {
             append(&files, 1, index..=index).unwrap();
         }
-        let copy = copied(folder.path());
+        let copy = copied(dir.path());
         drop(files);
-        for path in [folder.path(), copy.path()] {
+        for path in [dir.path(), copy.path()] {
             let files = open(path).unwrap();
-            assert_eq!(all(&files, 1), entries(1, 1..=last + 100), "{what}");
+            assert_eq!(all(&files, 1), entries(1, 1..=last + 100), "{case}");
         }
     }
 }
 
 #[test]
-fn segments_are_small_where_little_is_free() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+fn segments_shrink_when_disk_space_is_low() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     append(&files, 1, 1..=5).unwrap();
     let free = 3 * SMALL.segment_bytes;
     faults(
@@ -434,7 +434,7 @@ fn segments_are_small_where_little_is_free() {
         append(&files, 1, index..=index).unwrap();
     }
     // The first one was begun before.
-    let segments = named(folder.path(), "segment");
+    let segments = files_with_extension(dir.path(), "segment");
     assert!(segments.len() > 5);
     for segment in &segments[1..] {
         assert!(segment.metadata().unwrap().len() <= free / 8);
@@ -445,8 +445,8 @@ fn segments_are_small_where_little_is_free() {
 }
 
 #[test]
-fn any_other_failure_lasts_until_the_folder_is_opened_again() {
-    for (what, fault) in [
+fn io_failure_refuses_writes_until_reopened() {
+    for (case, fault) in [
         (
             "sync",
             Faults {
@@ -469,24 +469,24 @@ fn any_other_failure_lasts_until_the_folder_is_opened_again() {
             },
         ),
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        let files = open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let files = open(dir.path()).unwrap();
         append(&files, 1, 1..=5).unwrap();
         faults(&files, fault);
         let failing = [6, 7, 8]
             .map(|index| begin(|done| files.log().append(1, entries(1, index..=index), done)));
-        let answers = failing.each_ref().map(|answer| wait(answer).unwrap_err());
+        let results = failing.each_ref().map(|result| wait(result).unwrap_err());
         assert!(
-            matches!(&answers[0], StorageError::Io { .. }),
-            "{what}: {answers:?}"
+            matches!(&results[0], StorageError::Io { .. }),
+            "{case}: {results:?}"
         );
         assert!(
-            answers.iter().all(|error| error.root() == &answers[0]),
-            "{what}: {answers:?}"
+            results.iter().all(|error| error.root() == &results[0]),
+            "{case}: {results:?}"
         );
         faults(&files, Faults::default());
         let error = append(&files, 1, 6..=6).unwrap_err();
-        assert_eq!(error, answers[0].stopping(), "{what}");
+        assert_eq!(error, results[0].to_stopped(), "{case}");
         assert_eq!(
             files.log().read(1, 1, 6, usize::MAX).unwrap(),
             entries(1, 1..=5)
@@ -494,10 +494,10 @@ fn any_other_failure_lasts_until_the_folder_is_opened_again() {
         assert!(append(&files, 1, 9..=9).is_err());
         assert!(files.close().is_err());
         drop(files);
-        let files = open(folder.path()).unwrap();
+        let files = open(dir.path()).unwrap();
         let last = files.log().bounds(1).unwrap().last;
         assert_eq!(all(&files, 1), entries(1, 1..=last));
-        assert!((5..=8).contains(&last), "{what}: {last}");
+        assert!((5..=8).contains(&last), "{case}: {last}");
         append(&files, 1, last + 1..=last + 1).unwrap();
     }
 }
@@ -505,11 +505,11 @@ fn any_other_failure_lasts_until_the_folder_is_opened_again() {
 /// The system takes pages that a failed sync could not write for written, and goes on giving them
 /// to readers: another sync does nothing.
 #[test]
-fn what_may_not_be_on_the_disk_is_written_once_more() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+fn recovery_rewrites_possibly_unsynced_frame() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     append(&files, 1, 1..=5).unwrap();
-    let on_disk = copied(folder.path());
+    let on_disk = copied(dir.path());
     faults(
         &files,
         Faults {
@@ -519,65 +519,65 @@ fn what_may_not_be_on_the_disk_is_written_once_more() {
     );
     append(&files, 1, 6..=6).unwrap_err();
     drop(files);
-    opened_as_on_disk(folder.path(), on_disk.path());
+    assert_recovered_entries_are_durable(dir.path(), on_disk.path());
 
     // A process that was killed before it could set its first mark leaves a segment of which even the header may be missing.
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     append(&files, 1, 1..=5).unwrap();
-    let killed = copied(folder.path());
+    let killed = copied(dir.path());
     std::fs::remove_file(killed.path().join("synced-mark")).unwrap();
     let on_disk = copied(killed.path());
-    let segment = &named(on_disk.path(), "segment")[0];
+    let segment = &files_with_extension(on_disk.path(), "segment")[0];
     let nothing = vec![0; std::fs::read(segment).unwrap().len()];
     std::fs::write(segment, nothing).unwrap();
-    opened_as_on_disk(killed.path(), on_disk.path());
+    assert_recovered_entries_are_durable(killed.path(), on_disk.path());
 }
 
 /// Opens a folder as the system shows it, and sees that what the log then says it has is on the disk, too.
-fn opened_as_on_disk(shown: &Path, on_disk: &Path) {
-    let files = open(shown).unwrap();
-    let said = all(&files, 1);
-    assert!(said.len() >= 5, "{}", said.len());
-    let segment = &named(on_disk, "segment")[0];
+fn assert_recovered_entries_are_durable(cached: &Path, on_disk: &Path) {
+    let files = open(cached).unwrap();
+    let reported = all(&files, 1);
+    assert!(reported.len() >= 5, "{}", reported.len());
+    let segment = &files_with_extension(on_disk, "segment")[0];
     let segment = OpenOptions::new().write(true).open(segment).unwrap();
     for (at, bytes) in files.written() {
         segment.write_all_at(&bytes, at).unwrap();
     }
-    assert_eq!(all(&open(on_disk).unwrap(), 1), said);
+    assert_eq!(all(&open(on_disk).unwrap(), 1), reported);
 }
 
 #[test]
-fn a_call_larger_than_a_segment_gets_one_of_its_own() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+fn oversized_write_gets_own_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     append(&files, 1, 1..=1).unwrap();
     append(&files, 1, 2..=200).unwrap();
     append(&files, 1, 201..=201).unwrap();
-    for files in [files, open(copied(folder.path()).path()).unwrap()] {
+    for files in [files, open(copied(dir.path()).path()).unwrap()] {
         assert_eq!(all(&files, 1), entries(1, 1..=201));
     }
 }
 
 #[test]
-fn a_folder_of_a_newer_format_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+fn newer_segment_format_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     append(&files, 1, 1..=1).unwrap();
     drop(files);
-    let segment = &named(folder.path(), "segment")[0];
+    let segment = &files_with_extension(dir.path(), "segment")[0];
     let mut bytes = std::fs::read(segment).unwrap();
     bytes[8] = 2;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..48]);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     std::fs::write(segment, bytes).unwrap();
-    let error = open(folder.path()).err().unwrap();
+    let error = open(dir.path()).err().unwrap();
     assert!(
         matches!(
             error,
             StorageError::NewerFormat {
                 version: 2,
-                known: 1,
+                supported: 1,
                 ..
             }
         ),
@@ -586,23 +586,23 @@ fn a_folder_of_a_newer_format_is_refused() {
 }
 
 #[test]
-fn a_second_process_is_refused_until_the_first_has_closed() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = open(folder.path()).unwrap();
-    let error = open(folder.path()).err().unwrap();
+fn directory_is_locked_until_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = open(dir.path()).unwrap();
+    let error = open(dir.path()).err().unwrap();
     assert!(matches!(error, StorageError::Locked { .. }), "{error}");
     first.close().unwrap();
-    assert!(open(folder.path()).is_ok(), "closed, though not dropped");
+    assert!(open(dir.path()).is_ok(), "closed, though not dropped");
 }
 
 #[test]
-fn the_tail_is_read_from_memory_and_stays_within_its_budget() {
-    let folder = tempfile::tempdir().unwrap();
-    let settings = Settings {
+fn tail_is_read_from_cache_within_size_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = LogSettings {
         tail_cache_bytes: 20_000,
         ..SMALL
     };
-    let files = LogFiles::open(folder.path(), &settings).unwrap();
+    let files = LogFiles::open(dir.path(), &settings).unwrap();
     for index in 1..=100 {
         append(&files, 1, index..=index).unwrap();
     }
@@ -613,26 +613,26 @@ fn the_tail_is_read_from_memory_and_stays_within_its_budget() {
 }
 
 #[test]
-fn a_segment_that_was_just_begun_is_no_damage_and_a_damaged_one_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = open(folder.path()).unwrap();
+fn headerless_last_segment_is_removed_only_if_never_synced() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
     append(&files, 1, 1..=5).unwrap();
     drop(files);
-    let begun = folder.path().join("00000007.segment");
+    let new_segment = dir.path().join("00000007.segment");
     for bytes in [&b""[..], &[0; 9000], &[0xa5; 9000]] {
-        std::fs::write(&begun, bytes).unwrap();
-        let files = open(folder.path()).unwrap();
+        std::fs::write(&new_segment, bytes).unwrap();
+        let files = open(dir.path()).unwrap();
         assert_eq!(all(&files, 1), entries(1, 1..=5));
-        assert!(!begun.exists());
+        assert!(!new_segment.exists());
     }
     // The segment's synced entries are missed, and it is left for inspection.
-    let segment = &named(folder.path(), "segment")[0];
+    let segment = &files_with_extension(dir.path(), "segment")[0];
     flip(segment, 20);
     for _ in 0..2 {
-        let error = open(folder.path()).err().expect("its entries are lost");
+        let error = open(dir.path()).err().expect("its entries are lost");
         assert!(error.to_string().contains("was synced"), "{error}");
         assert!(segment.exists());
     }
     flip(segment, 20);
-    assert_eq!(all(&open(folder.path()).unwrap(), 1), entries(1, 1..=5));
+    assert_eq!(all(&open(dir.path()).unwrap(), 1), entries(1, 1..=5));
 }

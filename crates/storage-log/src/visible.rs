@@ -14,26 +14,26 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 use warren_storage::record::{self, Address};
-use warren_storage::{Done, LogBounds, LogEntry, LogStore, Place, StorageError};
+use warren_storage::{LogBounds, LogEntry, LogStore, StorageError, StorageLocation, WriteCallback};
 
-use crate::engine::{Counters, Shared};
-use crate::index::{Index, Location};
-use crate::segments::Segments;
+use crate::engine::{Counters, SharedLog};
+use crate::index::{LogIndex, RecordLocation};
+use crate::segments::SegmentFiles;
 use crate::tail::TailCache;
-use crate::writer::{Call, Change};
+use crate::writer::{Change, QueuedWrite};
 
 /// The most that is read at once: entries pin the piece that they were read with.
 const RUN_BYTES_MAX: u64 = 1 << 20;
 
 /// The state that callers and the writer share under one lock.
-pub(crate) struct Visible {
+pub(crate) struct LogState {
     pub(crate) bounds: BTreeMap<u64, LogBounds>,
     /// Small records put since the folder was opened, by group and name.
     records: BTreeMap<(u64, &'static str), Bytes>,
     pub(crate) tails: TailCache,
-    pub(crate) index: Index,
-    pub(crate) segments: Segments,
-    pub(crate) queue: VecDeque<Call>,
+    pub(crate) index: LogIndex,
+    pub(crate) segments: SegmentFiles,
+    pub(crate) queue: VecDeque<QueuedWrite>,
     /// The number of the newest call.
     last_number: u64,
     pub(crate) closing: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Visible {
 }
 
 /// Records that lie back to back in a segment.
-struct Run {
+struct ReadRun {
     file: Arc<File>,
     segment: u32,
     offset: u64,
@@ -53,27 +53,31 @@ struct Run {
 }
 
 /// The bytes that a read may still take. The first entry always fits.
-struct Budget {
+struct ReadBudget {
     bytes: usize,
-    begun: bool,
+    started: bool,
 }
 
-impl Budget {
+impl ReadBudget {
     fn fits(&mut self, bytes: usize) -> bool {
-        if self.begun && bytes > self.bytes {
+        if self.started && bytes > self.bytes {
             // Nothing behind it is taken either.
             self.bytes = 0;
             return false;
         }
         self.bytes = self.bytes.saturating_sub(bytes);
-        self.begun = true;
+        self.started = true;
         true
     }
 }
 
-impl Visible {
-    pub(crate) fn new(index: Index, segments: Segments, tail_cache_bytes: usize) -> Visible {
-        Visible {
+impl LogState {
+    pub(crate) fn new(
+        index: LogIndex,
+        segments: SegmentFiles,
+        tail_cache_bytes: usize,
+    ) -> LogState {
+        LogState {
             bounds: index.groups().collect(),
             records: BTreeMap::new(),
             tails: TailCache::new(tail_cache_bytes),
@@ -91,84 +95,87 @@ impl Visible {
     }
 }
 
-impl Shared {
-    fn open_front(&self) -> Result<MutexGuard<'_, Visible>, StorageError> {
-        let visible = self.visible.lock();
-        if visible.closing {
+impl SharedLog {
+    fn lock_if_open(&self) -> Result<MutexGuard<'_, LogState>, StorageError> {
+        let state = self.state.lock();
+        if state.closing {
             return Err(StorageError::Closed);
         }
-        Ok(visible)
+        Ok(state)
     }
 
     /// Queues a call for the writer. `make` applies it to the visible; a refused call is answered
     /// in its turn.
-    fn call(
+    fn enqueue(
         &self,
-        done: Done,
-        make: impl FnOnce(&mut Visible, u64) -> Result<Change, StorageError>,
+        done: WriteCallback,
+        make: impl FnOnce(&mut LogState, u64) -> Result<Change, StorageError>,
     ) {
-        let mut visible = match self.open_front() {
-            Ok(visible) => visible,
+        let mut state = match self.lock_if_open() {
+            Ok(state) => state,
             Err(error) => return done(Err(error)),
         };
-        visible.last_number += 1;
-        let number = visible.last_number;
-        let (change, answer) = match make(&mut visible, number) {
+        state.last_number += 1;
+        let number = state.last_number;
+        let (change, result) = match make(&mut state, number) {
             Ok(change) => (change, Ok(())),
             Err(refused) => (Change::Nothing, Err(refused)),
         };
-        visible.queue.push_back(Call {
+        state.queue.push_back(QueuedWrite {
             number,
             change,
-            answer,
+            result,
             done,
         });
-        let first = visible.queue.len() == 1;
-        drop(visible);
+        let first = state.queue.len() == 1;
+        drop(state);
         if first {
             self.work.notify_one();
         }
     }
 
     /// A call that is refused once the log has stopped.
-    fn writing_call(
+    fn enqueue_write(
         &self,
-        done: Done,
-        make: impl FnOnce(&mut Visible, u64) -> Result<Change, StorageError>,
+        done: WriteCallback,
+        make: impl FnOnce(&mut LogState, u64) -> Result<Change, StorageError>,
     ) {
-        self.call(done, |visible, number| match &visible.stopped {
-            Some(cause) => Err(cause.stopping()),
-            None => make(visible, number),
+        self.enqueue(done, |state, number| match &state.stopped {
+            Some(cause) => Err(cause.to_stopped()),
+            None => make(state, number),
         });
     }
 
     /// Adds what lies on disk of the entries to the runs, while it fits.
-    fn plan(
+    fn plan_reads(
         &self,
-        visible: &mut Visible,
+        state: &mut LogState,
         group: u64,
         indexes: std::ops::Range<u64>,
-        budget: &mut Budget,
-        runs: &mut Vec<Run>,
+        budget: &mut ReadBudget,
+        runs: &mut Vec<ReadRun>,
     ) -> Result<(), StorageError> {
-        let Visible {
+        let LogState {
             index, segments, ..
-        } = visible;
+        } = state;
         let mut locations = index.entries_from(group, indexes.start);
         for index in indexes {
             let Some(location) = locations.next().flatten() else {
-                let place = Place::LogEntry { group, index };
-                let what = "the entry is missing".to_owned();
-                return Err(StorageError::Corrupt { what, place });
+                let entry_location = StorageLocation::LogEntry { group, index };
+                let detail = "the entry is missing".to_owned();
+                return Err(StorageError::Corrupt {
+                    detail,
+                    location: entry_location,
+                });
             };
             if !budget.fits(contents_bytes(location)) {
                 break;
             }
-            match runs.last_mut().filter(|run| run.takes(location)) {
+            match runs.last_mut().filter(|run| run.can_extend(location)) {
                 Some(run) => run.add(location),
                 None => {
                     let file = segments.get(&self.disk, location.segment)?;
-                    runs.push(Run::new(file, index, location));
+                    runs.push(ReadRun::new(file, index, location));
                 }
             }
         }
@@ -176,14 +183,14 @@ impl Shared {
     }
 }
 
-fn contents_bytes(location: Location) -> usize {
+fn contents_bytes(location: RecordLocation) -> usize {
     (location.bytes as usize).saturating_sub(record::HEADER_BYTES)
 }
 
-impl LogStore for Shared {
-    fn append(&self, group: u64, entries: Vec<LogEntry>, done: Done) {
-        self.writing_call(done, |visible, number| {
-            let mut bounds = visible.bounds(group);
+impl LogStore for SharedLog {
+    fn append(&self, group: u64, entries: Vec<LogEntry>, done: WriteCallback) {
+        self.enqueue_write(done, |state, number| {
+            let mut bounds = state.bounds(group);
             let mut bytes = 0;
             for (expected, entry) in (bounds.next()..).zip(&entries) {
                 let index = entry.index;
@@ -201,8 +208,8 @@ impl LogStore for Shared {
                 return Ok(Change::Nothing);
             };
             bounds.last = last.index;
-            visible.bounds.insert(group, bounds);
-            visible.tails.append(number, group, &entries);
+            state.bounds.insert(group, bounds);
+            state.tails.append(number, group, &entries);
             Counters::add(&self.counters.log_entries, entries.len());
             Counters::add(&self.counters.log_bytes, bytes);
             Ok(Change::Append {
@@ -213,23 +220,23 @@ impl LogStore for Shared {
         });
     }
 
-    fn truncate_after(&self, group: u64, last_kept: u64, done: Done) {
-        self.writing_call(done, |visible, _| {
-            let mut bounds = visible.bounds(group);
+    fn truncate_after(&self, group: u64, last_kept: u64, done: WriteCallback) {
+        self.enqueue_write(done, |state, _| {
+            let mut bounds = state.bounds(group);
             let last_kept = last_kept.max(bounds.purged_through);
             if last_kept >= bounds.last {
                 return Ok(Change::Nothing);
             }
             bounds.last = last_kept;
-            visible.bounds.insert(group, bounds);
-            visible.tails.truncate(group, last_kept);
+            state.bounds.insert(group, bounds);
+            state.tails.truncate(group, last_kept);
             Ok(Change::Truncate { group, last_kept })
         });
     }
 
-    fn purge(&self, group: u64, through: u64, done: Done) {
-        self.writing_call(done, |visible, _| {
-            let before = visible.bounds(group);
+    fn purge(&self, group: u64, through: u64, done: WriteCallback) {
+        self.enqueue_write(done, |state, _| {
+            let before = state.bounds(group);
             if through <= before.purged_through {
                 return Ok(Change::Nothing);
             }
@@ -237,8 +244,8 @@ impl LogStore for Shared {
                 purged_through: through,
                 last: before.last.max(through),
             };
-            visible.bounds.insert(group, bounds);
-            visible.tails.purge(group, through);
+            state.bounds.insert(group, bounds);
+            state.tails.purge(group, through);
             Ok(Change::Purge { group, through })
         });
     }
@@ -250,39 +257,35 @@ impl LogStore for Shared {
         until: u64,
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, StorageError> {
-        let mut visible = self.open_front()?;
-        let bounds = visible.bounds(group);
+        let mut state = self.lock_if_open()?;
+        let bounds = state.bounds(group);
         let (from, until) = (from.max(bounds.first()), until.min(bounds.next()));
         if from >= until {
             return Ok(Vec::new());
         }
-        let mut budget = Budget {
+        let mut budget = ReadBudget {
             bytes: bytes_max,
-            begun: false,
+            started: false,
         };
         let (mut runs, mut next) = (Vec::new(), from);
-        let cached = visible
-            .tails
-            .first(group)
-            .unwrap_or(until)
-            .clamp(from, until);
+        let cached = state.tails.first(group).unwrap_or(until).clamp(from, until);
         if cached > from {
             Counters::add(&self.counters.log_reads_from_disk, 1);
-            self.plan(&mut visible, group, from..cached, &mut budget, &mut runs)?;
-            next = runs.last().map_or(from, Run::next);
+            self.plan_reads(&mut state, group, from..cached, &mut budget, &mut runs)?;
+            next = runs.last().map_or(from, ReadRun::next);
         }
         let mut cached_entries = Vec::new();
         if next == cached {
-            cached_entries = visible
+            cached_entries = state
                 .tails
                 .read(group, next, until, |bytes| budget.fits(bytes));
         }
-        drop(visible);
+        drop(state);
 
         let mut entries = Vec::new();
         for run in runs {
             run.read(self, group, &mut entries)
-                .inspect_err(|error| self.damage.note(error))?;
+                .inspect_err(|error| self.corruption.record(error))?;
         }
         if entries.is_empty() {
             return Ok(cached_entries);
@@ -292,37 +295,41 @@ impl LogStore for Shared {
     }
 
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {
-        Ok(self.open_front()?.bounds(group))
+        Ok(self.lock_if_open()?.bounds(group))
     }
 
-    fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: Done) {
-        self.writing_call(done, |visible, _| {
+    fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: WriteCallback) {
+        self.enqueue_write(done, |state, _| {
             record::check_size(Address::Record { group, name }, &value)?;
-            visible.records.insert((group, name), value.clone());
+            state.records.insert((group, name), value.clone());
             Ok(Change::Record { group, name, value })
         });
     }
 
     fn get_record(&self, group: u64, name: &'static str) -> Result<Option<Bytes>, StorageError> {
-        let mut visible = self.open_front()?;
-        if let Some(value) = visible.records.get(&(group, name)) {
+        let mut state = self.lock_if_open()?;
+        if let Some(value) = state.records.get(&(group, name)) {
             return Ok(Some(value.clone()));
         }
-        let Some(location) = visible.index.record(group, name) else {
+        let Some(location) = state.index.record(group, name) else {
             return Ok(None);
         };
-        let file = visible.segments.get(&self.disk, location.segment)?;
-        drop(visible);
-        self.stored(&file, location)
+        let file = state.segments.get(&self.disk, location.segment)?;
+        drop(state);
+        self.read_stored(&file, location)
             .and_then(|stored| record::decode(Address::Record { group, name }, stored))
-            .inspect_err(|error| self.damage.note(error))
+            .inspect_err(|error| self.corruption.record(error))
             .map(Some)
     }
 }
 
-impl Shared {
+impl SharedLog {
     /// A record as it is stored.
-    pub(crate) fn stored(&self, file: &File, location: Location) -> Result<Bytes, StorageError> {
+    pub(crate) fn read_stored(
+        &self,
+        file: &File,
+        location: RecordLocation,
+    ) -> Result<Bytes, StorageError> {
         let mut stored = vec![0; location.bytes as usize];
         self.read_at(file, location.segment, location.offset, &mut stored)?;
         Ok(Bytes::from(stored))
@@ -348,9 +355,9 @@ impl Shared {
     }
 }
 
-impl Run {
-    fn new(file: Arc<File>, first: u64, location: Location) -> Run {
-        let mut run = Run {
+impl ReadRun {
+    fn new(file: Arc<File>, first: u64, location: RecordLocation) -> ReadRun {
+        let mut run = ReadRun {
             file,
             segment: location.segment,
             offset: location.offset,
@@ -363,13 +370,13 @@ impl Run {
     }
 
     /// Whether the record follows the run's last one.
-    fn takes(&self, location: Location) -> bool {
+    fn can_extend(&self, location: RecordLocation) -> bool {
         self.segment == location.segment
             && self.offset + self.bytes == location.offset
             && self.bytes + u64::from(location.bytes) <= RUN_BYTES_MAX
     }
 
-    fn add(&mut self, location: Location) {
+    fn add(&mut self, location: RecordLocation) {
         self.bytes += u64::from(location.bytes);
         self.lengths.push(location.bytes);
     }
@@ -382,7 +389,7 @@ impl Run {
     /// Reads the run with one allocation, which the entries share.
     fn read(
         &self,
-        shared: &Shared,
+        shared: &SharedLog,
         group: u64,
         entries: &mut Vec<LogEntry>,
     ) -> Result<(), StorageError> {

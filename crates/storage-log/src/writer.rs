@@ -15,32 +15,34 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use warren_storage::record::{self, Address};
-use warren_storage::{Done, LogBounds, LogEntry, StorageError};
+use warren_storage::{LogBounds, LogEntry, StorageError, WriteCallback};
 
-use crate::disk::Kind;
-use crate::engine::{Counters, Shared};
-use crate::frame::{Builder, FRAME_HEADER_BYTES, FrameHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
-use crate::index::Location;
-use crate::mark::Mark;
-use crate::outline::Outline;
-use crate::recover::{Active, Recovered};
+use crate::disk::FileKind;
+use crate::engine::{Counters, SharedLog};
+use crate::frame::{
+    FRAME_HEADER_BYTES, FrameBuilder, FrameHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
+};
+use crate::index::RecordLocation;
+use crate::mark::SyncWatermark;
+use crate::outline::SegmentIndex;
+use crate::recover::{ActiveSegment, RecoveredLog};
 
 /// A segment with no more alive than this part of a segment may be emptied, and no more than this part of a new segment is
 /// moved into it: at most an eighth is written twice.
-const STRAGGLERS_PART: u64 = 8;
+const COMPACTION_DIVISOR: u64 = 8;
 /// A segment takes no more than this part of what is free, unless what it begins with does.
-const FREE_PART: u64 = 8;
+const FREE_SPACE_DIVISOR: u64 = 8;
 /// The bytes that an item takes at most beside its record, with a name of usual length.
 const ITEM_BYTES: usize = 64;
 
 /// A queued log call.
-pub(crate) struct Call {
+pub(crate) struct QueuedWrite {
     /// Grows by one with each call of any group.
     pub(crate) number: u64,
     pub(crate) change: Change,
     /// The answer, unless the write fails.
-    pub(crate) answer: Result<(), StorageError>,
-    pub(crate) done: Done,
+    pub(crate) result: Result<(), StorageError>,
+    pub(crate) done: WriteCallback,
 }
 
 /// The change that a call makes on disk.
@@ -67,32 +69,36 @@ pub(crate) enum Change {
     Nothing,
 }
 
-pub(crate) struct Writer {
-    shared: Arc<Shared>,
-    mark: Mark,
-    active: Option<Active>,
+pub(crate) struct LogWriter {
+    shared: Arc<SharedLog>,
+    watermark: SyncWatermark,
+    active: Option<ActiveSegment>,
     /// The number of the last synced frame.
     last_number: u64,
     spares: Vec<u32>,
     next_segment: u32,
-    builder: Builder,
+    builder: FrameBuilder,
 }
 
-impl Writer {
+impl LogWriter {
     /// A writer that goes on where the folder ends.
-    pub(crate) fn new(shared: Arc<Shared>, mark: Mark, recovered: Recovered) -> Writer {
+    pub(crate) fn new(
+        shared: Arc<SharedLog>,
+        watermark: SyncWatermark,
+        recovered: RecoveredLog,
+    ) -> LogWriter {
         if let Some(active) = &recovered.active {
-            let mut visible = shared.visible.lock();
-            visible.segments.add(active.header.segment, &active.file);
+            let mut state = shared.state.lock();
+            state.segments.add(active.header.segment, &active.file);
         }
-        Writer {
+        LogWriter {
             shared,
-            mark,
+            watermark,
             active: recovered.active,
             last_number: recovered.last_number,
             spares: recovered.spares,
             next_segment: recovered.next_segment,
-            builder: Builder::default(),
+            builder: FrameBuilder::default(),
         }
     }
 
@@ -104,7 +110,7 @@ impl Writer {
     }
 
     fn run(&mut self) {
-        while let Some(calls) = next_calls(&self.shared) {
+        while let Some(calls) = next_batch(&self.shared) {
             let written = self.write(&calls);
             if let Err(error) = &written {
                 self.shared.stop(error);
@@ -112,7 +118,7 @@ impl Writer {
             Counters::add(&self.shared.counters.log_calls, calls.len());
             let removing = calls.iter().any(|call| call.change.removes());
             for call in calls {
-                answer(call, &written);
+                run_callback(call, &written);
             }
             if removing && written.is_ok() {
                 self.reclaim();
@@ -121,43 +127,43 @@ impl Writer {
         self.close();
     }
 
-    fn write(&mut self, calls: &VecDeque<Call>) -> Result<(), StorageError> {
+    fn write(&mut self, calls: &VecDeque<QueuedWrite>) -> Result<(), StorageError> {
         let last = calls.back().map_or(0, |call| call.number);
         let bytes: usize = calls.iter().map(|call| call.change.bytes()).sum();
         if bytes > 0 {
             // A write may have failed since these calls were taken in.
-            if let Some(cause) = &self.shared.visible.lock().stopped {
-                return Err(cause.stopping());
+            if let Some(cause) = &self.shared.state.lock().stopped {
+                return Err(cause.to_stopped());
             }
-            let (header, began) = self.write_frame(calls, bytes)?;
-            self.written(&header)?;
+            let (header, started_segment) = self.write_frame(calls, bytes)?;
+            self.commit_frame(&header)?;
             self.last_number = header.number;
-            if began {
+            if started_segment {
                 self.reclaim();
             }
         }
-        self.shared.visible.lock().tails.written(last);
+        self.shared.state.lock().tails.set_written(last);
         Ok(())
     }
 
     /// Writes and syncs the calls as one frame, and says whether it began a segment.
     fn write_frame(
         &mut self,
-        calls: &VecDeque<Call>,
+        calls: &VecDeque<QueuedWrite>,
         bytes: usize,
     ) -> Result<(FrameHeader, bool), StorageError> {
         let shared = self.shared.clone();
         let needed = (FRAME_HEADER_BYTES + bytes) as u64;
         self.builder.clear();
-        let fits = |active: &Active| active.outline.end + needed <= active.bytes;
-        let begun = match self.active.as_ref().is_some_and(fits) {
+        let fits = |active: &ActiveSegment| active.segment_index.end + needed <= active.bytes;
+        let new_segment = match self.active.as_ref().is_some_and(fits) {
             true => None,
             false => Some(self.begin_segment(needed)?),
         };
         for call in calls {
             call.change.add_to(&mut self.builder);
         }
-        let Some(active) = begun.as_ref().or(self.active.as_ref()) else {
+        let Some(active) = new_segment.as_ref().or(self.active.as_ref()) else {
             return Err(shared.disk.corrupt("no segment is open".to_owned()));
         };
         let salt = active.header.salt;
@@ -167,42 +173,43 @@ impl Writer {
             .disk
             .write(&active.file, &mut self.builder.slices())
             .and_then(|()| shared.disk.sync(&active.file))
-            .and_then(|()| match begun {
-                Some(_) => shared.disk.sync_folder(),
+            .and_then(|()| match new_segment {
+                Some(_) => shared.disk.sync_dir(),
                 None => Ok(()),
             });
-        let began = begun.is_some();
-        match (written, begun) {
-            (Ok(()), Some(begun)) => self.seal_and_go_on_with(begun),
+        let started_segment = new_segment.is_some();
+        match (written, new_segment) {
+            (Ok(()), Some(new_segment)) => self.switch_segment(new_segment),
             (Ok(()), None) => {}
-            (Err(error), Some(begun)) => {
+            (Err(error), Some(new_segment)) => {
                 // Otherwise it would be taken for a segment that has lost its frames.
-                let segment = begun.header.segment;
-                if let Err(stays) = shared.disk.remove(Kind::Segment, segment) {
-                    tracing::error!(error = %stays, "a segment that was begun in vain stays");
+                let segment = new_segment.header.segment;
+                if let Err(remove_error) = shared.disk.remove(FileKind::Segment, segment) {
+                    tracing::error!(error = %remove_error, "a segment that was begun in vain stays");
                 }
                 return Err(error);
             }
             (Err(error), None) => return Err(error),
         }
-        Ok((header, began))
+        Ok((header, started_segment))
     }
 
     /// The frame is durable: the index learns of it.
-    fn written(&mut self, header: &FrameHeader) -> Result<(), StorageError> {
+    fn commit_frame(&mut self, header: &FrameHeader) -> Result<(), StorageError> {
         let shared = &self.shared;
-        self.mark.set(&shared.disk, header.number)?;
+        self.watermark.set(&shared.disk, header.number)?;
         let Some(active) = &mut self.active else {
             return Ok(());
         };
         let table = self.builder.table();
-        let body = active.outline.end + FRAME_HEADER_BYTES as u64 + u64::from(header.table_bytes);
+        let body =
+            active.segment_index.end + FRAME_HEADER_BYTES as u64 + u64::from(header.table_bytes);
         let applied = shared
-            .visible
+            .state
             .lock()
             .index
             .apply(table, active.header.segment, body);
-        active.outline.add(table, header.frame_bytes());
+        active.segment_index.add(table, header.frame_bytes());
         applied.map_err(|_| {
             shared
                 .disk
@@ -212,32 +219,32 @@ impl Writer {
 
     /// Prepares a segment, and puts into the frame what a segment begins with. It is smaller where little is free: what frees room on a disk that is nearly full
     /// takes some first, here and in what the state is kept with.
-    fn begin_segment(&mut self, needed: u64) -> Result<Active, StorageError> {
-        let free = self.shared.disk.free().unwrap_or(u64::MAX);
-        let usual = self.shared.segment_bytes.min(free / FREE_PART);
-        let moved = self.add_beginning(usual / STRAGGLERS_PART)?;
+    fn begin_segment(&mut self, needed: u64) -> Result<ActiveSegment, StorageError> {
+        let free = self.shared.disk.free_bytes().unwrap_or(u64::MAX);
+        let usual = self.shared.segment_bytes.min(free / FREE_SPACE_DIVISOR);
+        let moved = self.add_preamble(usual / COMPACTION_DIVISOR)?;
         let beginning = SEGMENT_HEADER_BYTES as u64 + needed + moved;
         let bytes = beginning.max(usual);
         let segment = self.next_segment;
         self.next_segment += 1;
         let created = self.create_segment(segment, bytes);
         if created.is_err()
-            && let Err(error) = self.shared.disk.remove(Kind::Segment, segment)
+            && let Err(error) = self.shared.disk.remove(FileKind::Segment, segment)
         {
             tracing::error!(%error, "a segment that was begun in vain stays");
         }
         created
     }
 
-    fn create_segment(&mut self, segment: u32, bytes: u64) -> Result<Active, StorageError> {
+    fn create_segment(&mut self, segment: u32, bytes: u64) -> Result<ActiveSegment, StorageError> {
         let disk = &self.shared.disk;
         if let Some(spare) = self.spares.pop() {
-            disk.rename(spare, Kind::Spare, (segment, Kind::Segment))?;
+            disk.rename(spare, FileKind::Spare, (segment, FileKind::Segment))?;
         }
         let file = disk.open_for_writing(segment)?;
         if disk.size(&file)? > bytes {
             // It was made for a large call.
-            disk.cut(&file, bytes)?;
+            disk.truncate(&file, bytes)?;
         }
         disk.allocate(&file, bytes)?;
         let header = SegmentHeader {
@@ -250,8 +257,8 @@ impl Writer {
             salt: RandomState::new().build_hasher().finish(),
         };
         disk.write(&file, &mut [std::io::IoSlice::new(&header.encode())])?;
-        Ok(Active {
-            outline: Outline::new(&header),
+        Ok(ActiveSegment {
+            segment_index: SegmentIndex::new(&header),
             header,
             file: Arc::new(file),
             bytes,
@@ -259,20 +266,22 @@ impl Writer {
     }
 
     /// Adds the bounds of all groups, all small records, and the entries that move here, so many bytes of these at most. Returns about how many bytes in all.
-    fn add_beginning(&mut self, most: u64) -> Result<u64, StorageError> {
+    fn add_preamble(&mut self, move_bytes_max: u64) -> Result<u64, StorageError> {
         let shared = self.shared.clone();
-        let mut visible = shared.visible.lock();
-        let bounds: Vec<(u64, LogBounds)> = visible.index.groups().collect();
-        let records = visible.index.records();
-        let records: Vec<(u64, String, Location)> = records
+        let mut state = shared.state.lock();
+        let bounds: Vec<(u64, LogBounds)> = state.index.groups().collect();
+        let records = state.index.records();
+        let records: Vec<(u64, String, RecordLocation)> = records
             .map(|(group, name, location)| (group, name.to_owned(), location))
             .collect();
         let active = self.active.as_ref().map(|active| active.header.segment);
         // The segment that is still being written into, until now, is too young.
-        let moving = visible
+        let moving = state
             .index
-            .stragglers(most, most, |segment| Some(segment) != active);
-        let mut file = |segment| visible.segments.get(&shared.disk, segment);
+            .entries_to_move(move_bytes_max, move_bytes_max, |segment| {
+                Some(segment) != active
+            });
+        let mut file = |segment| state.segments.get(&shared.disk, segment);
         let mut records_with_files = Vec::with_capacity(records.len());
         for (group, name, location) in records {
             records_with_files.push((group, name, location, file(location.segment)?));
@@ -281,7 +290,7 @@ impl Writer {
         for (group, index, location) in moving {
             moving_with_files.push((group, index, location, file(location.segment)?));
         }
-        drop(visible);
+        drop(state);
 
         let mut bytes = 0;
         for (group, bounds) in bounds {
@@ -291,13 +300,13 @@ impl Writer {
         }
         for (group, name, location, file) in records_with_files {
             // As it is, also if it has rotted: then that goes on being found.
-            let stored = shared.stored(&file, location)?;
+            let stored = shared.read_stored(&file, location)?;
             self.builder.stored_record(group, &name, &stored);
             bytes += ITEM_BYTES + name.len() + stored.len();
         }
         let mut after = None;
         for (group, index, location, file) in moving_with_files {
-            let stored = shared.stored(&file, location)?;
+            let stored = shared.read_stored(&file, location)?;
             let address = Address::Entry { group, index };
             if let Err(error) = record::decode(address, stored.clone()) {
                 tracing::error!(%error, "an entry stays in its segment");
@@ -317,16 +326,18 @@ impl Writer {
     }
 
     /// The new segment's first frame is durable.
-    fn seal_and_go_on_with(&mut self, begun: Active) {
+    fn switch_segment(&mut self, new_segment: ActiveSegment) {
         let shared = &self.shared;
-        let mut visible = shared.visible.lock();
-        visible.segments.add(begun.header.segment, &begun.file);
-        visible.index.add_segment(begun.header.segment);
-        drop(visible);
-        if let Some(mut sealed) = self.active.replace(begun) {
-            write_outline(shared, &mut sealed);
+        let mut state = shared.state.lock();
+        state
+            .segments
+            .add(new_segment.header.segment, &new_segment.file);
+        state.index.add_segment(new_segment.header.segment);
+        drop(state);
+        if let Some(mut sealed) = self.active.replace(new_segment) {
+            write_segment_index(shared, &mut sealed);
             // The rest of its room would stay unused.
-            if let Err(error) = shared.disk.cut(&sealed.file, sealed.outline.end) {
+            if let Err(error) = shared.disk.truncate(&sealed.file, sealed.segment_index.end) {
                 tracing::warn!(%error, "a full segment keeps its unused room");
             }
         }
@@ -336,22 +347,22 @@ impl Writer {
     fn reclaim(&mut self) {
         let active = self.active.as_ref().map(|active| active.header.segment);
         let shared = self.shared.clone();
-        let mut visible = shared.visible.lock();
-        let dead = visible.index.dead();
+        let mut state = shared.state.lock();
+        let dead = state.index.dead_segments();
         let mut free = Vec::new();
         for segment in dead {
             if Some(segment) != active {
-                visible.index.remove_segment(segment);
-                free.push((segment, visible.segments.remove(segment)));
+                state.index.remove_segment(segment);
+                free.push((segment, state.segments.remove(segment)));
             }
         }
-        drop(visible);
-        for (segment, read) in free {
+        drop(state);
+        for (segment, has_readers) in free {
             let disk = &shared.disk;
-            let reuse = !read && self.spares.len() < shared.spare_segments;
+            let reuse = !has_readers && self.spares.len() < shared.spare_segments;
             let freed = match reuse {
-                true => disk.rename(segment, Kind::Segment, (segment, Kind::Spare)),
-                false => disk.remove(Kind::Segment, segment),
+                true => disk.rename(segment, FileKind::Segment, (segment, FileKind::Spare)),
+                false => disk.remove(FileKind::Segment, segment),
             };
             match freed {
                 Ok(()) if reuse => self.spares.push(segment),
@@ -359,7 +370,7 @@ impl Writer {
                 // The next opening finds it again, and tries again.
                 Err(error) => tracing::warn!(%error, "a dead segment stays"),
             }
-            if let Err(error) = disk.remove(Kind::Index, segment) {
+            if let Err(error) = disk.remove(FileKind::Index, segment) {
                 tracing::warn!(%error, "a dead segment's index stays");
             }
         }
@@ -367,50 +378,50 @@ impl Writer {
 
     fn close(&mut self) {
         if let Some(active) = &mut self.active {
-            write_outline(&self.shared, active);
+            write_segment_index(&self.shared, active);
         }
     }
 }
 
 /// Without it, opening looks at the frames.
-fn write_outline(shared: &Shared, active: &mut Active) {
-    if let Err(error) = active.outline.write(&shared.disk, &active.header) {
+fn write_segment_index(shared: &SharedLog, active: &mut ActiveSegment) {
+    if let Err(error) = active.segment_index.write(&shared.disk, &active.header) {
         tracing::warn!(%error, "a segment stays without its index");
     }
 }
 
 /// Waits for calls; none: the log is closing and all is answered. To resume is a batch of its own.
-fn next_calls(shared: &Shared) -> Option<VecDeque<Call>> {
-    let mut visible = shared.visible.lock();
-    while visible.queue.is_empty() {
-        if visible.closing {
+fn next_batch(shared: &SharedLog) -> Option<VecDeque<QueuedWrite>> {
+    let mut state = shared.state.lock();
+    while state.queue.is_empty() {
+        if state.closing {
             return None;
         }
-        shared.work.wait(&mut visible);
+        shared.work.wait(&mut state);
     }
     let (mut bytes, mut count) = (0usize, 0usize);
-    for call in &visible.queue {
+    for call in &state.queue {
         bytes = bytes.saturating_add(call.change.bytes());
         if count > 0 && bytes > shared.batch_bytes {
             break;
         }
         count += 1;
     }
-    let rest = visible.queue.split_off(count);
-    Some(std::mem::replace(&mut visible.queue, rest))
+    let rest = state.queue.split_off(count);
+    Some(std::mem::replace(&mut state.queue, rest))
 }
 
-fn answer(call: Call, written: &Result<(), StorageError>) {
-    let answer = match call.change {
-        Change::Nothing => call.answer,
+fn run_callback(call: QueuedWrite, written: &Result<(), StorageError>) {
+    let result = match call.change {
+        Change::Nothing => call.result,
         Change::Append { .. }
         | Change::Truncate { .. }
         | Change::Purge { .. }
-        | Change::Record { .. } => written.clone().and(call.answer),
+        | Change::Record { .. } => written.clone().and(call.result),
     };
     let done = call.done;
     // A caller's panic must not take the answers of all others with it.
-    if catch_unwind(AssertUnwindSafe(move || done(answer))).is_err() {
+    if catch_unwind(AssertUnwindSafe(move || done(result))).is_err() {
         tracing::error!("a log call's done panicked");
     }
 }
@@ -436,7 +447,7 @@ impl Change {
         }
     }
 
-    fn add_to(&self, builder: &mut Builder) {
+    fn add_to(&self, builder: &mut FrameBuilder) {
         match self {
             Change::Append { group, entries, .. } => {
                 let group = *group;

@@ -12,14 +12,14 @@ use warren_storage::conformance::{Harness, copy_in_use, corrupt_record_in};
 use warren_storage::memory::{Disk, MemoryStorage};
 use warren_storage::record::Address;
 use warren_storage::{LogStore, StateStore, Storage, StorageError, StorageStats};
-use warren_storage_log::{LogFiles, Settings};
+use warren_storage_log::{LogFiles, LogSettings};
 
 struct Files {
     parent: TempDir,
     /// The folder in use; the next one is a copy.
-    folder: Mutex<PathBuf>,
+    dir: Mutex<PathBuf>,
     copies: AtomicUsize,
-    settings: Settings,
+    settings: LogSettings,
     state: Disk,
 }
 
@@ -47,10 +47,10 @@ impl Storage for WithState {
 }
 
 impl Files {
-    fn new(settings: Settings) -> Files {
+    fn new(settings: LogSettings) -> Files {
         let parent = TempDir::new().unwrap();
         Files {
-            folder: Mutex::new(parent.path().join("0")),
+            dir: Mutex::new(parent.path().join("0")),
             parent,
             copies: AtomicUsize::new(0),
             settings,
@@ -62,7 +62,7 @@ impl Files {
 impl Harness for Files {
     fn open(&self) -> Arc<dyn Storage> {
         Arc::new(WithState {
-            log: LogFiles::open(&self.folder.lock(), &self.settings).unwrap(),
+            log: LogFiles::open(&self.dir.lock(), &self.settings).unwrap(),
             state: self.state.open(),
         })
     }
@@ -71,19 +71,19 @@ impl Harness for Files {
     fn interrupt(&self, storage: Arc<dyn Storage>) -> Arc<dyn Storage> {
         let copies = self.copies.fetch_add(1, Ordering::Relaxed) + 1;
         let copy = self.parent.path().join(copies.to_string());
-        copy_in_use(&self.folder.lock(), &copy, rank);
+        copy_in_use(&self.dir.lock(), &copy, rank);
         drop(storage);
-        std::fs::remove_dir_all(&*self.folder.lock()).unwrap();
-        *self.folder.lock() = copy;
+        std::fs::remove_dir_all(&*self.dir.lock()).unwrap();
+        *self.dir.lock() = copy;
         self.open()
     }
 
     fn corrupt_entry(&self, group: u64, index: u64, at: usize) {
-        corrupt_record_in(&self.folder.lock(), Address::Entry { group, index }, at);
+        corrupt_record_in(&self.dir.lock(), Address::Entry { group, index }, at);
     }
 
     fn corrupt_record(&self, group: u64, name: &'static str, at: usize) {
-        corrupt_record_in(&self.folder.lock(), Address::Record { group, name }, at);
+        corrupt_record_in(&self.dir.lock(), Address::Record { group, name }, at);
     }
 }
 
@@ -97,7 +97,7 @@ fn rank(name: &str) -> u32 {
 }
 
 mod cached {
-    warren_storage::conformance_tests!(super::Files::new(super::Settings {
+    warren_storage::conformance_tests!(super::Files::new(super::LogSettings {
         segment_bytes: 1 << 20,
         ..Default::default()
     }));
@@ -105,7 +105,7 @@ mod cached {
 
 /// With next to no tail cache, reads come from the disk as soon as they can.
 mod uncached {
-    warren_storage::conformance_tests!(super::Files::new(super::Settings {
+    warren_storage::conformance_tests!(super::Files::new(super::LogSettings {
         tail_cache_bytes: 0,
         segment_bytes: 1 << 20,
         ..Default::default()
@@ -114,7 +114,7 @@ mod uncached {
 
 /// Many segments, most of them sealed, emptied, reused or removed while the suite runs.
 mod tiny_segments {
-    warren_storage::conformance_tests!(super::Files::new(super::Settings {
+    warren_storage::conformance_tests!(super::Files::new(super::LogSettings {
         tail_cache_bytes: 0,
         segment_bytes: 4096,
         open_segments: 2,

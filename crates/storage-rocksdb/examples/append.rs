@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use warren_storage::{LogEntry, Space, Storage, StorageError, Write};
-use warren_storage_rocksdb::{RocksStorage, Settings};
+use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 
 const ENTRY_BYTES: usize = 1024;
 /// How far a group's log grows before it is purged.
@@ -27,7 +27,7 @@ struct Load {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
     let parent = tempfile::tempdir()?;
-    let folder = arguments
+    let dir = arguments
         .next()
         .map_or(parent.path().join("data"), PathBuf::from);
     let seconds = arguments.next().map_or(Ok(3), |seconds| seconds.parse())?;
@@ -42,7 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         (64, 32, 1),
     ];
     for (number, (groups, batch, depth)) in (0u32..).zip(loads) {
-        let storage = RocksStorage::open(&folder.join(number.to_string()), &Settings::default())?;
+        let storage = RocksStorage::open(&dir.join(number.to_string()), &RocksSettings::default())?;
         let stop = AtomicBool::new(false);
         let (log, state) = std::thread::scope(|scope| {
             let state = scope.spawn(|| state_writes_us(&storage, &stop));
@@ -91,28 +91,28 @@ fn run(storage: &RocksStorage, load: &Load, time: Duration) -> Result<(f64, f64)
         log.append(
             group,
             entries.collect(),
-            Box::new(move |answer| drop(sender.send((group, answer)))),
+            Box::new(move |result| drop(sender.send((group, result)))),
         );
         *next += load.batch;
         if *next % KEPT < load.batch {
             log.purge(group, next.saturating_sub(KEPT), Box::new(|_| ()));
         }
     };
-    let (begun, before) = (Instant::now(), storage.stats());
+    let (start, before) = (Instant::now(), storage.stats());
     (0..load.groups).for_each(|group| (0..load.depth).for_each(|_| append(group)));
-    let mut answered = 0.0;
-    while begun.elapsed() < time {
-        let Ok((group, answer)) = receiver.recv() else {
+    let mut completed = 0.0;
+    while start.elapsed() < time {
+        let Ok((group, result)) = receiver.recv() else {
             break;
         };
-        answer?;
-        answered += 1.0;
+        result?;
+        completed += 1.0;
         append(group);
     }
-    let (seconds, after) = (begun.elapsed().as_secs_f64(), storage.stats());
+    let (seconds, after) = (start.elapsed().as_secs_f64(), storage.stats());
     let batch = f64::from(u32::try_from(load.batch).unwrap_or(u32::MAX));
     let syncs = f64::from(u32::try_from(after.log_syncs - before.log_syncs).unwrap_or(u32::MAX));
-    Ok((answered * batch / seconds, syncs / seconds))
+    Ok((completed * batch / seconds, syncs / seconds))
 }
 
 /// Writes the state about once a millisecond and returns the median and the 99th percentile of how long a write took.
@@ -124,12 +124,12 @@ fn state_writes_us(
     let mut times = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         let key = Bytes::from(times.len().to_be_bytes().to_vec());
-        let begun = Instant::now();
+        let start = Instant::now();
         state.write(
             Space::Queue,
             vec![Write::Put(key, Bytes::from_static(&[7; 200]))],
         )?;
-        times.push(begun.elapsed().as_micros());
+        times.push(start.elapsed().as_micros());
         std::thread::sleep(Duration::from_millis(1));
     }
     times.sort_unstable();

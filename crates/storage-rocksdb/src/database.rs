@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, WriteBatch};
-use warren_storage::{Damage, Place, Space, StorageError, key};
+use warren_storage::{FirstCorruption, Space, StorageError, StorageLocation, key};
 
-use crate::Settings;
-use crate::failure::typed;
+use crate::RocksSettings;
+use crate::failure::to_storage_error;
 
 /// RocksDB insists on a family of this name. It holds the layout's version.
 const LAYOUT_FAMILY: &str = "default";
@@ -18,7 +18,7 @@ pub(crate) struct Database {
     db: DB,
     path: PathBuf,
     /// The first damage that a read has found.
-    damage: Damage,
+    corruption: FirstCorruption,
 }
 
 /// Which column family.
@@ -52,12 +52,12 @@ impl Family {
 }
 
 impl Database {
-    pub(crate) fn open(path: &Path, settings: &Settings) -> Result<Database, StorageError> {
+    pub(crate) fn open(path: &Path, settings: &RocksSettings) -> Result<Database, StorageError> {
         std::fs::create_dir_all(path).map_err(|error| StorageError::Io {
             path: path.to_owned(),
-            doing: "create the data folder",
+            operation: "create the data folder",
             detail: error.to_string(),
-            advice: "check the folder's parent and its permissions",
+            remedy: "check the folder's parent and its permissions",
         })?;
         let [state, queue, message] = settings.families();
         let families = [
@@ -69,10 +69,10 @@ impl Database {
         let families =
             families.map(|(family, options)| ColumnFamilyDescriptor::new(family.name(), options));
         let db = DB::open_cf_descriptors(&settings.database(), path, families)
-            .map_err(|error| typed(path, "open the database", &error))?;
+            .map_err(|error| to_storage_error(path, "open the database", &error))?;
         let database = Database {
             db,
-            damage: Damage::default(),
+            corruption: FirstCorruption::default(),
             path: path.to_owned(),
         };
         database.check_layout()?;
@@ -89,43 +89,51 @@ impl Database {
         self.db
             .cf_handle(name)
             .ok_or_else(|| StorageError::Corrupt {
-                what: format!("column family {name} is missing"),
-                place: Place::Files {
+                detail: format!("column family {name} is missing"),
+                location: StorageLocation::Files {
                     path: self.path.clone(),
                 },
             })
     }
 
     /// An atomic write, durable after the next [`Database::sync`].
-    pub(crate) fn write(&self, batch: WriteBatch, doing: &'static str) -> Result<(), StorageError> {
+    pub(crate) fn write(
+        &self,
+        batch: WriteBatch,
+        operation: &'static str,
+    ) -> Result<(), StorageError> {
         self.db
             .write(batch)
-            .map_err(|error| typed(&self.path, doing, &error))
+            .map_err(|error| to_storage_error(&self.path, operation, &error))
     }
 
     /// Syncs the write-ahead log, and with it everything written before.
-    pub(crate) fn sync(&self, doing: &'static str) -> Result<(), StorageError> {
+    pub(crate) fn sync(&self, operation: &'static str) -> Result<(), StorageError> {
         self.db
             .flush_wal(true)
-            .map_err(|error| typed(&self.path, doing, &error))
+            .map_err(|error| to_storage_error(&self.path, operation, &error))
     }
 
     pub(crate) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let found = self.db.get_pinned_cf(self.family(family)?, key);
-        let found = found.map_err(|error| self.unread("read a key", &error))?;
+        let found = found.map_err(|error| self.read_error("read a key", &error))?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// The error of a failed read; noted if it is damage.
-    pub(crate) fn unread(&self, doing: &'static str, error: &rocksdb::Error) -> StorageError {
-        let error = typed(&self.path, doing, error);
-        self.damage.note(&error);
+    pub(crate) fn read_error(
+        &self,
+        operation: &'static str,
+        error: &rocksdb::Error,
+    ) -> StorageError {
+        let error = to_storage_error(&self.path, operation, error);
+        self.corruption.record(&error);
         error
     }
 
     /// The first damage that a read has found, if there was some.
-    pub(crate) fn damage(&self) -> Option<StorageError> {
-        self.damage.first()
+    pub(crate) fn corruption(&self) -> Option<StorageError> {
+        self.corruption.first()
     }
 
     fn check_layout(&self) -> Result<(), StorageError> {
@@ -135,19 +143,19 @@ impl Database {
             self.write(batch, "mark the layout")?;
             return self.sync("mark the layout");
         };
-        let place = Place::Files {
+        let location = StorageLocation::Files {
             path: self.path.clone(),
         };
         match stored[..] {
             [LAYOUT] => Ok(()),
             [version] if version > LAYOUT => Err(StorageError::NewerFormat {
-                place,
+                location,
                 version,
-                known: LAYOUT,
+                supported: LAYOUT,
             }),
             _ => Err(StorageError::Corrupt {
-                what: format!("layout mark {stored:?}"),
-                place,
+                detail: format!("layout mark {stored:?}"),
+                location,
             }),
         }
     }
@@ -158,9 +166,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_of_a_newer_layout_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let database = Database::open(folder.path(), &Settings::default()).unwrap();
+    fn newer_layout_version_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path(), &RocksSettings::default()).unwrap();
         database
             .db
             .put_cf(
@@ -170,7 +178,7 @@ mod tests {
             )
             .unwrap();
         drop(database);
-        let error = Database::open(folder.path(), &Settings::default())
+        let error = Database::open(dir.path(), &RocksSettings::default())
             .err()
             .unwrap();
         assert!(
@@ -178,7 +186,7 @@ mod tests {
                 error,
                 StorageError::NewerFormat {
                     version: 2,
-                    known: LAYOUT,
+                    supported: LAYOUT,
                     ..
                 }
             ),

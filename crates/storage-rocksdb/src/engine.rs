@@ -8,19 +8,19 @@ use parking_lot::RwLock;
 use warren_storage::{LogStore, StateStore, Storage, StorageError, StorageStats};
 use warren_storage_log::LogFiles;
 
-use crate::Settings;
+use crate::RocksSettings;
 use crate::database::Database;
 
 /// The folder of the Raft logs, within the engine's.
-const LOG_FOLDER: &str = "raft-log";
+const LOG_DIR: &str = "raft-log";
 
 /// A node's storage in one folder. Keep it as long as its logs and state are in use: dropping it closes it.
 pub struct RocksStorage {
-    shared: Arc<Shared>,
+    shared: Arc<SharedEngine>,
 }
 
 /// The state that callers and scans share.
-pub(crate) struct Shared {
+pub(crate) struct SharedEngine {
     /// None once closed.
     database: RwLock<Option<Arc<Database>>>,
     pub(crate) log: LogFiles,
@@ -29,11 +29,11 @@ pub(crate) struct Shared {
 
 impl RocksStorage {
     /// Opens the folder, and creates it if it is not there. Only one process can have it open.
-    pub fn open(path: &Path, settings: &Settings) -> Result<RocksStorage, StorageError> {
+    pub fn open(path: &Path, settings: &RocksSettings) -> Result<RocksStorage, StorageError> {
         let database = Database::open(path, settings)?;
-        let log = LogFiles::open(&path.join(LOG_FOLDER), &settings.log)?;
+        let log = LogFiles::open(&path.join(LOG_DIR), &settings.log)?;
         Ok(RocksStorage {
-            shared: Arc::new(Shared {
+            shared: Arc::new(SharedEngine {
                 database: RwLock::new(Some(Arc::new(database))),
                 log,
                 state_writes: AtomicU64::new(0),
@@ -42,7 +42,7 @@ impl RocksStorage {
     }
 }
 
-impl Shared {
+impl SharedEngine {
     pub(crate) fn database(&self) -> Result<Arc<Database>, StorageError> {
         self.database.read().clone().ok_or(StorageError::Closed)
     }
@@ -51,7 +51,7 @@ impl Shared {
     pub(crate) fn writable(&self) -> Result<Arc<Database>, StorageError> {
         let database = self.database()?;
         match self.log.stopped() {
-            Some(cause) => Err(cause.stopping()),
+            Some(cause) => Err(cause.to_stopped()),
             None => Ok(database),
         }
     }
@@ -77,9 +77,9 @@ impl Storage for RocksStorage {
         self.shared.log.stopped()
     }
 
-    fn damage(&self) -> Option<StorageError> {
-        let of_the_state = || self.shared.database.read().as_ref()?.damage();
-        self.shared.log.damage().or_else(of_the_state)
+    fn corruption(&self) -> Option<StorageError> {
+        let state_corruption = || self.shared.database.read().as_ref()?.corruption();
+        self.shared.log.corruption().or_else(state_corruption)
     }
 
     fn close(&self) -> Result<(), StorageError> {

@@ -3,14 +3,23 @@
 use std::path::Path;
 
 use rocksdb::ErrorKind;
-use warren_storage::{Place, StorageError};
+use warren_storage::{StorageError, StorageLocation};
 
 /// The typed form of an error from RocksDB.
-pub(crate) fn typed(path: &Path, doing: &'static str, error: &rocksdb::Error) -> StorageError {
-    from_parts(path, doing, error.kind(), error.to_string())
+pub(crate) fn to_storage_error(
+    path: &Path,
+    operation: &'static str,
+    error: &rocksdb::Error,
+) -> StorageError {
+    from_parts(path, operation, error.kind(), error.to_string())
 }
 
-fn from_parts(path: &Path, doing: &'static str, kind: ErrorKind, detail: String) -> StorageError {
+fn from_parts(
+    path: &Path,
+    operation: &'static str,
+    kind: ErrorKind,
+    detail: String,
+) -> StorageError {
     let path = path.to_owned();
     // The only sign of these two is the sentence: strerror's for ENOSPC, and RocksDB's own about its file LOCK.
     if detail.contains("No space left on device") {
@@ -20,18 +29,18 @@ fn from_parts(path: &Path, doing: &'static str, kind: ErrorKind, detail: String)
         return StorageError::Locked { path };
     }
     if kind == ErrorKind::Corruption {
-        let what = format!("{doing}: {detail}");
+        let description = format!("{operation}: {detail}");
         return StorageError::Corrupt {
-            what,
-            place: Place::Files { path },
+            detail: description,
+            location: StorageLocation::Files { path },
         };
     }
-    let advice = "check the disk and the folder's permissions, then restart the node";
+    let remedy = "check the disk and the folder's permissions, then restart the node";
     StorageError::Io {
         path,
-        doing,
+        operation,
         detail,
-        advice,
+        remedy,
     }
 }
 
@@ -40,15 +49,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sentences_and_kinds_become_types() {
-        let typed =
+    fn rocksdb_errors_map_to_storage_errors() {
+        let convert =
             |kind, detail: &str| from_parts(Path::new("data"), "append", kind, detail.to_owned());
         let path = Path::new("data").to_owned();
         let full = "IO error: No space left on device: While appending to file: data/000004.log";
-        assert_eq!(typed(ErrorKind::IOError, full), StorageError::Full { path });
-        let corrupt = typed(ErrorKind::Corruption, "Corruption: block checksum mismatch");
+        assert_eq!(
+            convert(ErrorKind::IOError, full),
+            StorageError::Full { path }
+        );
+        let corrupt = convert(ErrorKind::Corruption, "Corruption: block checksum mismatch");
         assert!(matches!(corrupt, StorageError::Corrupt { .. }), "{corrupt}");
-        let sync = typed(
+        let sync = convert(
             ErrorKind::IOError,
             "IO error: Input/output error: While fdatasync: data/000004.log",
         );
@@ -56,7 +68,7 @@ mod tests {
             matches!(
                 &sync,
                 StorageError::Io {
-                    doing: "append",
+                    operation: "append",
                     ..
                 }
             ),

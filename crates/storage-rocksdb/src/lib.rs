@@ -8,7 +8,7 @@
 //!
 //! Invariants: after the first failed write, of the logs or of the state, nothing is written until the folder is opened again.
 //!
-//! Cost: memory is the write buffers and the block cache of [`Settings`] and what its `log` says, whatever is stored.
+//! Cost: memory is the write buffers and the block cache of [`RocksSettings`] and what its `log` says, whatever is stored.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -20,4 +20,4 @@ mod settings;
 mod state;
 
 pub use engine::RocksStorage;
-pub use settings::Settings;
+pub use settings::RocksSettings;

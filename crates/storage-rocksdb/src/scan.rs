@@ -52,7 +52,7 @@ fn next(
         let ended = iterator.status();
         return ended
             .err()
-            .map(|error| Err(database.unread("scan the state", &error)));
+            .map(|error| Err(database.read_error("scan the state", &error)));
     };
     let item = (
         Bytes::copy_from_slice(key.get(1..).unwrap_or_default()),

@@ -12,9 +12,9 @@ const BLOB_FILE_BYTES: u64 = 64 << 20;
 
 /// Sizes in bytes. The defaults keep the state well under 100 MB; the log's tail cache comes on top.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Settings {
+pub struct RocksSettings {
     /// The Raft logs' own.
-    pub log: warren_storage_log::Settings,
+    pub log: warren_storage_log::LogSettings,
     /// Blocks of files kept in memory.
     pub block_cache_bytes: usize,
     /// Newest writes that RocksDB keeps in memory, over all column families.
@@ -25,10 +25,10 @@ pub struct Settings {
     pub open_files: i32,
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
-            log: warren_storage_log::Settings::default(),
+impl Default for RocksSettings {
+    fn default() -> RocksSettings {
+        RocksSettings {
+            log: warren_storage_log::LogSettings::default(),
             block_cache_bytes: 8 << 20,
             write_buffers_bytes: 24 << 20,
             wal_bytes: 64 << 20,
@@ -37,7 +37,7 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
+impl RocksSettings {
     /// The database's options.
     pub(crate) fn database(&self) -> Options {
         let mut options = Options::default();

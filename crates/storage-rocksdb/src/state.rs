@@ -7,10 +7,10 @@ use rocksdb::{ReadOptions, WriteBatch};
 use warren_storage::{Scan, Space, StateStore, StorageError, Write, key};
 
 use crate::database::{Database, family_of};
-use crate::engine::Shared;
+use crate::engine::SharedEngine;
 use crate::scan;
 
-impl StateStore for Shared {
+impl StateStore for SharedEngine {
     fn write_spaces(&self, batches: Vec<(Space, Vec<Write>)>) -> Result<(), StorageError> {
         let database = self.writable()?;
         let mut batch = WriteBatch::default();

@@ -11,32 +11,32 @@ use tempfile::TempDir;
 use warren_storage::Storage;
 use warren_storage::conformance::{Harness, copy_in_use, corrupt_record_in};
 use warren_storage::record::Address;
-use warren_storage_rocksdb::{RocksStorage, Settings};
+use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 
 struct Rocks {
     parent: TempDir,
     /// The folder in use; the next one is a copy.
-    folder: Mutex<PathBuf>,
+    dir: Mutex<PathBuf>,
     copies: AtomicUsize,
-    settings: Settings,
+    settings: RocksSettings,
 }
 
 impl Rocks {
     fn new(tail_cache_bytes: usize) -> Rocks {
         let parent = TempDir::new().unwrap();
-        let folder = Mutex::new(parent.path().join("0"));
-        let log = warren_storage_log::Settings {
+        let dir = Mutex::new(parent.path().join("0"));
+        let log = warren_storage_log::LogSettings {
             tail_cache_bytes,
             segment_bytes: 1 << 20,
             ..Default::default()
         };
-        let settings = Settings {
+        let settings = RocksSettings {
             log,
-            ..Settings::default()
+            ..RocksSettings::default()
         };
         Rocks {
             parent,
-            folder,
+            dir,
             copies: AtomicUsize::new(0),
             settings,
         }
@@ -45,27 +45,27 @@ impl Rocks {
 
 impl Harness for Rocks {
     fn open(&self) -> Arc<dyn Storage> {
-        Arc::new(RocksStorage::open(&self.folder.lock(), &self.settings).unwrap())
+        Arc::new(RocksStorage::open(&self.dir.lock(), &self.settings).unwrap())
     }
 
     /// Copies the folder while it is in use: the files as a killed process leaves them.
     fn interrupt(&self, storage: Arc<dyn Storage>) -> Arc<dyn Storage> {
         let copies = self.copies.fetch_add(1, Ordering::Relaxed) + 1;
         let copy = self.parent.path().join(copies.to_string());
-        copy_in_use(&self.folder.lock(), &copy, rank);
+        copy_in_use(&self.dir.lock(), &copy, rank);
         drop(storage);
-        *self.folder.lock() = copy;
+        *self.dir.lock() = copy;
         self.open()
     }
 
     fn corrupt_entry(&self, group: u64, index: u64, at: usize) {
-        let folder = self.folder.lock().join("raft-log");
-        corrupt_record_in(&folder, Address::Entry { group, index }, at);
+        let dir = self.dir.lock().join("raft-log");
+        corrupt_record_in(&dir, Address::Entry { group, index }, at);
     }
 
     fn corrupt_record(&self, group: u64, name: &'static str, at: usize) {
-        let folder = self.folder.lock().join("raft-log");
-        corrupt_record_in(&folder, Address::Record { group, name }, at);
+        let dir = self.dir.lock().join("raft-log");
+        corrupt_record_in(&dir, Address::Record { group, name }, at);
     }
 }
 

@@ -7,17 +7,17 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use bytes::Bytes;
-use warren_storage::{LogEntry, Place, Space, Storage, StorageError, Write};
-use warren_storage_rocksdb::{RocksStorage, Settings};
+use warren_storage::{LogEntry, Space, Storage, StorageError, StorageLocation, Write};
+use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 
-fn open(folder: &Path) -> Result<RocksStorage, StorageError> {
-    RocksStorage::open(folder, &Settings::default())
+fn open(dir: &Path) -> Result<RocksStorage, StorageError> {
+    RocksStorage::open(dir, &RocksSettings::default())
 }
 
 fn append(storage: &RocksStorage, index: u64) {
     let (sender, receiver) = channel();
     let bytes = Bytes::from(vec![index.to_le_bytes()[0]; 1000]);
-    let done = Box::new(move |answer| sender.send(answer).unwrap());
+    let done = Box::new(move |result| sender.send(result).unwrap());
     let entry = LogEntry { index, bytes };
     storage.log().append(1, vec![entry], done);
     receiver
@@ -27,24 +27,24 @@ fn append(storage: &RocksStorage, index: u64) {
 }
 
 #[test]
-fn a_lost_log_is_no_empty_log() {
-    let folder = tempfile::tempdir().unwrap();
-    let storage = open(folder.path()).unwrap();
+fn deleted_segments_are_reported_as_corruption() {
+    let dir = tempfile::tempdir().unwrap();
+    let storage = open(dir.path()).unwrap();
     (1..=100).for_each(|index| append(&storage, index));
     storage.close().unwrap();
-    for entry in std::fs::read_dir(folder.path().join("raft-log")).unwrap() {
+    for entry in std::fs::read_dir(dir.path().join("raft-log")).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_some_and(|name| name == "segment") {
             std::fs::remove_file(path).unwrap();
         }
     }
     for _ in 0..2 {
-        let error = open(folder.path()).err().expect("all entries are lost");
-        let place = Place::Files {
-            path: folder.path().join("raft-log"),
+        let error = open(dir.path()).err().expect("all entries are lost");
+        let location = StorageLocation::Files {
+            path: dir.path().join("raft-log"),
         };
         assert!(
-            matches!(&error, StorageError::Corrupt { place: at, .. } if *at == place),
+            matches!(&error, StorageError::Corrupt { location: at, .. } if *at == location),
             "{error}"
         );
         assert!(
@@ -55,21 +55,21 @@ fn a_lost_log_is_no_empty_log() {
 }
 
 #[test]
-fn a_second_engine_on_the_folder_is_refused_until_the_first_is_closed() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = open(folder.path()).unwrap();
-    let error = open(folder.path()).err().unwrap();
+fn directory_is_locked_until_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = open(dir.path()).unwrap();
+    let error = open(dir.path()).err().unwrap();
     assert!(matches!(error, StorageError::Locked { .. }), "{error}");
     first.close().unwrap();
-    assert!(open(folder.path()).is_ok(), "closed, though not dropped");
+    assert!(open(dir.path()).is_ok(), "closed, though not dropped");
 }
 
 #[test]
-fn large_values_and_deleted_ranges_of_queues_are_there_after_reopening() {
-    let folder = tempfile::tempdir().unwrap();
+fn large_values_and_range_deletes_survive_reopen() {
+    let dir = tempfile::tempdir().unwrap();
     let key = |number: u32| Bytes::from(number.to_be_bytes().to_vec());
     let value = |number: u32, bytes: usize| Bytes::from(number.to_le_bytes().repeat(bytes / 4));
-    let storage = open(folder.path()).unwrap();
+    let storage = open(dir.path()).unwrap();
     for number in 0..2000 {
         let bytes = if number % 2 == 0 { 64 << 10 } else { 16 };
         let writes = vec![
@@ -86,7 +86,7 @@ fn large_values_and_deleted_ranges_of_queues_are_there_after_reopening() {
         storage.state().write(space, vec![range]).unwrap();
     }
     storage.close().unwrap();
-    let storage = open(folder.path()).unwrap();
+    let storage = open(dir.path()).unwrap();
     let kept = |space| -> Vec<(Bytes, Bytes)> {
         let scan = storage.state().scan(space).unwrap();
         scan.collect::<Result<_, _>>().unwrap()

@@ -1,7 +1,7 @@
 //! Tests that need a process of their own: a real kill, the folder's lock, and a disk that takes no
 //! more.
 //!
-//! The children are this test program again, asked for one of the `child_` tests, with the folder in `FOLDER`.
+//! The children are this test program again, asked for one of the `child_` tests, with the folder in `DIR_VARIABLE`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,21 +13,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use warren_storage::{LogEntry, Space, Storage, StorageError, Write};
-use warren_storage_rocksdb::{RocksStorage, Settings};
+use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 
-const FOLDER: &str = "WARREN_STORAGE_TEST_FOLDER";
+const DIR_VARIABLE: &str = "WARREN_STORAGE_TEST_FOLDER";
 const GROUPS: u64 = 4;
 
-fn open(folder: &Path) -> Result<RocksStorage, StorageError> {
-    RocksStorage::open(folder, &Settings::default())
+fn open(dir: &Path) -> Result<RocksStorage, StorageError> {
+    RocksStorage::open(dir, &RocksSettings::default())
 }
 
-fn child_folder() -> Option<PathBuf> {
-    std::env::var_os(FOLDER).map(PathBuf::from)
+fn child_dir() -> Option<PathBuf> {
+    std::env::var_os(DIR_VARIABLE).map(PathBuf::from)
 }
 
 /// A command that runs one of the `child_` tests in the folder.
-fn child(name: &str, folder: &Path, shell: Option<&str>) -> Child {
+fn child(name: &str, dir: &Path, shell: Option<&str>) -> Child {
     let program = std::env::current_exe().unwrap();
     let mut command = match shell {
         // The shell sets limits, then becomes the program.
@@ -49,14 +49,14 @@ fn child(name: &str, folder: &Path, shell: Option<&str>) -> Child {
         "--test-threads=1",
     ]);
     command
-        .env(FOLDER, folder)
+        .env(DIR_VARIABLE, dir)
         .stdout(Stdio::piped())
         .spawn()
         .unwrap()
 }
 
 /// Lines like `answered 3 17` of a child: group and index.
-fn answered(line: &str) -> Option<(u64, u64)> {
+fn parse_acked(line: &str) -> Option<(u64, u64)> {
     let (_, numbers) = line.split_once("answered ")?;
     let (group, index) = numbers.trim().split_once(' ')?;
     Some((group.parse().ok()?, index.parse().ok()?))
@@ -71,11 +71,11 @@ fn entry(group: u64, index: u64, size: usize) -> LogEntry {
 }
 
 #[test]
-fn a_killed_process_loses_nothing_that_it_answered() {
-    let folder = tempfile::tempdir().unwrap();
+fn killed_process_keeps_acknowledged_writes() {
+    let dir = tempfile::tempdir().unwrap();
     let mut last = [0; GROUPS as usize];
     for round in 1..=3 {
-        let mut child = child("child_appends_until_it_is_killed", folder.path(), None);
+        let mut child = child("child_appends_until_it_is_killed", dir.path(), None);
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut seen = 0;
         while seen < 2000 {
@@ -84,12 +84,12 @@ fn a_killed_process_loses_nothing_that_it_answered() {
                 .expect("the child runs until it is killed")
                 .unwrap();
             seen += usize::from(
-                answered(&line)
+                parse_acked(&line)
                     .inspect(|(group, index)| last[*group as usize] = *index)
                     .is_some(),
             );
         }
-        let locked = open(folder.path()).err().expect("the child has it open");
+        let locked = open(dir.path()).err().expect("the child has it open");
         assert!(matches!(locked, StorageError::Locked { .. }), "{locked}");
         assert!(
             locked.to_string().contains("another process uses"),
@@ -99,17 +99,17 @@ fn a_killed_process_loses_nothing_that_it_answered() {
         child.wait().unwrap();
         // Lines that it printed before it died count, too.
         for line in lines.map_while(Result::ok) {
-            if let Some((group, index)) = answered(&line) {
+            if let Some((group, index)) = parse_acked(&line) {
                 last[group as usize] = index;
             }
         }
-        let storage = open(folder.path()).unwrap();
+        let storage = open(dir.path()).unwrap();
         for group in 0..GROUPS {
             let end = storage.log().bounds(group).unwrap().last;
-            let answered = last[group as usize];
+            let acked = last[group as usize];
             assert!(
-                end >= answered,
-                "round {round}: group {group} ends at {end}, {answered} was answered"
+                end >= acked,
+                "round {round}: group {group} ends at {end}, {acked} was answered"
             );
             let entries = storage.log().read(group, 1, end + 1, usize::MAX).unwrap();
             assert_eq!(entries.len() as u64, end);
@@ -126,8 +126,8 @@ fn a_killed_process_loses_nothing_that_it_answered() {
 #[test]
 #[ignore = "run by a_killed_process_loses_nothing_that_it_answered"]
 fn child_appends_until_it_is_killed() {
-    let Some(folder) = child_folder() else { return };
-    let storage = open(&folder).unwrap();
+    let Some(dir) = child_dir() else { return };
+    let storage = open(&dir).unwrap();
     let log = storage.log();
     let (sender, receiver) = channel();
     let mut next: Vec<u64> = (0..GROUPS)
@@ -137,8 +137,8 @@ fn child_appends_until_it_is_killed() {
         let index = next[group as usize];
         next[group as usize] += 1;
         let sender = sender.clone();
-        let done = move |answer: Result<(), StorageError>| {
-            answer.unwrap();
+        let done = move |result: Result<(), StorageError>| {
+            result.unwrap();
             println!("answered {group} {index}");
             sender.send(group).unwrap();
         };
@@ -151,13 +151,13 @@ fn child_appends_until_it_is_killed() {
 }
 
 #[test]
-fn a_disk_that_takes_no_more_is_reported_and_nothing_answered_is_lost() {
-    let folder = tempfile::tempdir().unwrap();
+fn disk_failure_is_reported_and_keeps_acknowledged_writes() {
+    let dir = tempfile::tempdir().unwrap();
     // No file may grow beyond 4 MiB: the stand-in for a disk that fails, which needs no privileges. A log segment may.
     let limits = "trap '' XFSZ; ulimit -f 8192";
     let child = child(
         "child_appends_until_the_disk_refuses",
-        folder.path(),
+        dir.path(),
         Some(limits),
     );
     let output = child.wait_with_output().unwrap();
@@ -165,11 +165,11 @@ fn a_disk_that_takes_no_more_is_reported_and_nothing_answered_is_lost() {
     assert!(output.status.success(), "{text}");
     let last = text
         .lines()
-        .filter_map(answered)
+        .filter_map(parse_acked)
         .map(|(_, index)| index)
         .max()
         .unwrap();
-    let storage = open(folder.path()).unwrap();
+    let storage = open(dir.path()).unwrap();
     let end = storage.log().bounds(0).unwrap().last;
     assert!(end >= last, "{end} is there, {last} was answered");
     assert_eq!(
@@ -181,20 +181,20 @@ fn a_disk_that_takes_no_more_is_reported_and_nothing_answered_is_lost() {
 #[test]
 #[ignore = "run by a_disk_that_takes_no_more_is_reported_and_nothing_answered_is_lost"]
 fn child_appends_until_the_disk_refuses() {
-    let Some(folder) = child_folder() else { return };
-    let log = warren_storage_log::Settings {
+    let Some(dir) = child_dir() else { return };
+    let log = warren_storage_log::LogSettings {
         segment_bytes: 1 << 20,
         ..Default::default()
     };
-    let settings = Settings {
+    let settings = RocksSettings {
         log,
-        ..Settings::default()
+        ..RocksSettings::default()
     };
-    let storage = RocksStorage::open(&folder, &settings).unwrap();
+    let storage = RocksStorage::open(&dir, &settings).unwrap();
     let log = storage.log();
     let append = |index: u64, size: usize| {
         let (sender, receiver) = channel();
-        let done = Box::new(move |answer| sender.send(answer).unwrap());
+        let done = Box::new(move |result| sender.send(result).unwrap());
         log.append(0, vec![entry(0, index, size)], done);
         receiver.recv_timeout(Duration::from_secs(30)).unwrap()
     };

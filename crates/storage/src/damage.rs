@@ -6,11 +6,11 @@ use crate::StorageError;
 
 /// The first damage that an engine's reads have found.
 #[derive(Debug, Default)]
-pub struct Damage(OnceLock<StorageError>);
+pub struct FirstCorruption(OnceLock<StorageError>);
 
-impl Damage {
+impl FirstCorruption {
     /// Notes an error that a read has ended with, if it is damage and the first.
-    pub fn note(&self, error: &StorageError) {
+    pub fn record(&self, error: &StorageError) {
         if matches!(error, StorageError::Corrupt { .. }) {
             // Only the first is kept.
             let _ = self.0.set(error.clone());

@@ -22,7 +22,7 @@ pub trait Storage: Send + Sync + 'static {
 
     /// The first damage that a read has found since the engine was opened, if there was some.
     /// Undamaged data is still served and written.
-    fn damage(&self) -> Option<StorageError> {
+    fn corruption(&self) -> Option<StorageError> {
         None
     }
 

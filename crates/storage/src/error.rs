@@ -9,16 +9,16 @@ use crate::Space;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
     /// The operating system refused a read, a write or a sync.
-    #[error("{doing} failed at {}: {detail}; {advice}", path.display())]
+    #[error("{operation} failed at {}: {detail}; {remedy}", path.display())]
     Io {
         /// The folder of the storage.
         path: PathBuf,
         /// The operation that failed, for example `append to the log`.
-        doing: &'static str,
+        operation: &'static str,
         /// The message of the operating system or the engine.
         detail: String,
         /// The remedy.
-        advice: &'static str,
+        remedy: &'static str,
     },
     /// No space is left for a write.
     #[error("no space is left at {}; free space or enlarge the volume, then restart the node", path.display())]
@@ -28,25 +28,25 @@ pub enum StorageError {
     },
     /// Stored bytes are not what was written. They are never served.
     #[error(
-        "corrupt {place}: {what}; restore this node from its peers: wipe its data folder and let it join again"
+        "corrupt {location}: {detail}; restore this node from its peers: wipe its data folder and let it join again"
     )]
     Corrupt {
         /// The defect in the bytes.
-        what: String,
+        detail: String,
         /// Where they are.
-        place: Place,
+        location: StorageLocation,
     },
     /// A record was written by a newer release in a format that this one does not know.
     #[error(
-        "{place} has format version {version}, this release knows up to {known}; run the newer release again"
+        "{location} has format version {version}, this release knows up to {supported}; run the newer release again"
     )]
     NewerFormat {
         /// Where the record is.
-        place: Place,
+        location: StorageLocation,
         /// Its version.
         version: u8,
         /// The newest version that this release reads.
-        known: u8,
+        supported: u8,
     },
     /// Another process has the folder open.
     #[error("another process uses {}; stop it first, or give this node its own data folder", path.display())]
@@ -76,10 +76,10 @@ pub enum StorageError {
         got: u64,
     },
     /// A value is beyond what a record can hold.
-    #[error("{place} has {bytes} bytes, a record holds at most {bytes_max}; split it")]
+    #[error("{location} has {bytes} bytes, a record holds at most {bytes_max}; split it")]
     TooLarge {
         /// The place that was to be written.
-        place: Place,
+        location: StorageLocation,
         /// Its size in bytes.
         bytes: usize,
         /// The largest size in bytes.
@@ -100,7 +100,7 @@ impl StorageError {
 
     /// The error that later calls get once this one has stopped the engine.
     #[must_use]
-    pub fn stopping(&self) -> StorageError {
+    pub fn to_stopped(&self) -> StorageError {
         StorageError::Stopped {
             cause: Box::new(self.root().clone()),
         }
@@ -109,7 +109,7 @@ impl StorageError {
 
 /// Where in a storage something is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum StorageLocation {
     /// An entry of a group's log.
     LogEntry {
         /// The Raft group.
@@ -136,13 +136,17 @@ pub enum Place {
     },
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for StorageLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::LogEntry { group, index } => write!(f, "log entry {index} of group {group}"),
-            Place::Record { group, name } => write!(f, "record {name:?} of group {group}"),
-            Place::State { space } => write!(f, "state in space {space:?}"),
-            Place::Files { path } => write!(f, "files in {}", path.display()),
+            StorageLocation::LogEntry { group, index } => {
+                write!(f, "log entry {index} of group {group}")
+            }
+            StorageLocation::Record { group, name } => {
+                write!(f, "record {name:?} of group {group}")
+            }
+            StorageLocation::State { space } => write!(f, "state in space {space:?}"),
+            StorageLocation::Files { path } => write!(f, "files in {}", path.display()),
         }
     }
 }

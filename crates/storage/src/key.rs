@@ -32,7 +32,7 @@ mod tests {
     }
 
     #[test]
-    fn a_space_ends_before_the_next() {
+    fn space_upper_bound_precedes_next_space() {
         for space in Space::ALL {
             let end = state_end(space);
             assert!(state(space, &[0xff; 40]).as_slice() < &end[..]);

@@ -33,8 +33,8 @@ pub mod memory;
 pub mod record;
 mod state;
 
-pub use damage::Damage;
+pub use damage::FirstCorruption;
 pub use engine::{Storage, StorageStats};
-pub use error::{Place, StorageError};
-pub use log::{Done, LogBounds, LogEntry, LogStore};
+pub use error::{StorageError, StorageLocation};
+pub use log::{LogBounds, LogEntry, LogStore, WriteCallback};
 pub use state::{Scan, Space, StateStore, Write};

@@ -6,7 +6,7 @@ use crate::StorageError;
 
 /// Called once, from any thread, when a log call is durable or has failed. It must not block: other calls wait behind it.
 /// Dropped without being called only when the (simulated) process dies.
-pub type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
+pub type WriteCallback = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
 /// One entry of a Raft log. Indexes start at 1, so that 0 can mean "nothing yet" in [`LogBounds`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,14 +54,14 @@ impl LogBounds {
 pub trait LogStore: Send + Sync + 'static {
     /// Appends entries with consecutive indexes that continue the group's log; otherwise `done` gets
     /// [`StorageError::OutOfOrder`] and nothing is written. No entries at all is allowed: `done` then marks a place in the order.
-    fn append(&self, group: u64, entries: Vec<LogEntry>, done: Done);
+    fn append(&self, group: u64, entries: Vec<LogEntry>, done: WriteCallback);
 
     /// Removes all entries with an index above `last_kept` (an index below the purged ones removes all that are left).
-    fn truncate_after(&self, group: u64, last_kept: u64, done: Done);
+    fn truncate_after(&self, group: u64, last_kept: u64, done: WriteCallback);
 
     /// Removes all entries with an index up to `through` and remembers it. It may lie beyond the last entry: after a
     /// snapshot from the leader the log goes on from there. Purging less than before does nothing.
-    fn purge(&self, group: u64, through: u64, done: Done);
+    fn purge(&self, group: u64, through: u64, done: WriteCallback);
 
     /// Entries `from <= index < until`, in order and without gaps, as many as fit into `bytes_max`
     /// but at least one where one is there. Entries that are purged or not yet written are absent
@@ -79,7 +79,7 @@ pub trait LogStore: Send + Sync + 'static {
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError>;
 
     /// Replaces a small durable record of the group (vote, membership, last purged log id), in order with its other calls.
-    fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: Done);
+    fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: WriteCallback);
 
     /// A record's newest value, seen as soon as `put_record` has returned.
     fn get_record(&self, group: u64, name: &'static str) -> Result<Option<Bytes>, StorageError>;

@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes};
 
 use warren_model::planted;
 
-use crate::{Place, StorageError};
+use crate::{StorageError, StorageLocation};
 
 /// The format version that this release writes, and the newest it reads.
 pub const VERSION: u8 = 1;
@@ -45,10 +45,10 @@ pub enum Address<'a> {
 impl Address<'_> {
     /// The same, for an error.
     #[must_use]
-    pub fn place(&self) -> Place {
+    pub fn location(&self) -> StorageLocation {
         match *self {
-            Address::Entry { group, index } => Place::LogEntry { group, index },
-            Address::Record { group, name } => Place::Record {
+            Address::Entry { group, index } => StorageLocation::LogEntry { group, index },
+            Address::Record { group, name } => StorageLocation::Record {
                 group,
                 name: name.to_owned(),
             },
@@ -79,7 +79,7 @@ pub fn check_size(address: Address<'_>, contents: &[u8]) -> Result<(), StorageEr
         return Ok(());
     }
     Err(StorageError::TooLarge {
-        place: address.place(),
+        location: address.location(),
         bytes: contents.len(),
         bytes_max: CONTENTS_BYTES_MAX,
     })
@@ -117,9 +117,9 @@ pub fn encode(address: Address<'_>, contents: &[u8]) -> Bytes {
 
 /// The contents of a stored record, which share its memory, once version, length and checksum are right.
 pub fn decode(address: Address<'_>, mut stored: Bytes) -> Result<Bytes, StorageError> {
-    let corrupt = |what: String| StorageError::Corrupt {
-        what,
-        place: address.place(),
+    let corrupt = |detail: String| StorageError::Corrupt {
+        detail,
+        location: address.location(),
     };
     let bytes = stored.len();
     if bytes < HEADER_BYTES {
@@ -131,9 +131,9 @@ pub fn decode(address: Address<'_>, mut stored: Bytes) -> Result<Bytes, StorageE
     let expected = checksum(address, version, length, &stored);
     if crc == expected && version > VERSION {
         return Err(StorageError::NewerFormat {
-            place: address.place(),
+            location: address.location(),
             version,
-            known: VERSION,
+            supported: VERSION,
         });
     }
     if length as usize != stored.len() {
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_found() {
+    fn every_flipped_bit_is_detected() {
         let good = encode(ENTRY, b"contents");
         assert_eq!(&decode(ENTRY, good.clone()).unwrap()[..], b"contents");
         for bit in 0..good.len() * 8 {
@@ -207,7 +207,7 @@ mod tests {
                 matches!(
                     error,
                     StorageError::Corrupt {
-                        place: Place::LogEntry {
+                        location: StorageLocation::LogEntry {
                             group: 7,
                             index: 42
                         },
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_torn() {
+    fn truncated_record_is_torn() {
         let good = encode(ENTRY, b"contents");
         assert!(!is_torn(&good));
         for cut in 0..good.len() {
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_under_another_key_is_corrupt() {
+    fn record_at_wrong_address_is_corrupt() {
         let stored = encode(ENTRY, b"contents");
         for other in [
             Address::Entry {
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_named_as_such() {
+    fn newer_version_is_reported_as_newer_format() {
         let mut stored = vec![2u8];
         stored.extend_from_slice(&3u32.to_le_bytes());
         stored.extend_from_slice(&checksum(ENTRY, 2, 3, b"new").to_le_bytes());
@@ -262,7 +262,7 @@ mod tests {
                 error,
                 StorageError::NewerFormat {
                     version: 2,
-                    known: 1,
+                    supported: 1,
                     ..
                 }
             ),

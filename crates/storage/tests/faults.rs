@@ -8,21 +8,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_storage::memory::{Completion, Disk, Job, MemoryStorage};
-use warren_storage::{Done, LogEntry, Space, Storage, StorageError, Write};
+use warren_storage::{LogEntry, Space, Storage, StorageError, Write, WriteCallback};
 
-type Answer = Result<(), StorageError>;
+type WriteResult = Result<(), StorageError>;
 
 /// Collects answers by the name of the call.
 #[derive(Clone, Default)]
-struct Answers(Arc<Mutex<Vec<(&'static str, Answer)>>>);
+struct Completions(Arc<Mutex<Vec<(&'static str, WriteResult)>>>);
 
-impl Answers {
-    fn done(&self, name: &'static str) -> Done {
-        let answers = self.0.clone();
-        Box::new(move |answer| answers.lock().push((name, answer)))
+impl Completions {
+    fn done(&self, name: &'static str) -> WriteCallback {
+        let completions = self.0.clone();
+        Box::new(move |result| completions.lock().push((name, result)))
     }
 
-    fn take(&self) -> Vec<(&'static str, Answer)> {
+    fn take(&self) -> Vec<(&'static str, WriteResult)> {
         std::mem::take(&mut self.0.lock())
     }
 }
@@ -50,13 +50,13 @@ fn queued() -> Disk {
 }
 
 #[test]
-fn a_power_loss_takes_what_was_not_synced_and_drops_its_dones() {
+fn power_loss_discards_unsynced_writes_and_drops_callbacks() {
     let disk = queued();
     let storage = disk.open();
-    let answers = Answers::default();
+    let completions = Completions::default();
     storage
         .log()
-        .append(1, entries(1..=2), answers.done("synced"));
+        .append(1, entries(1..=2), completions.done("synced"));
     storage
         .state()
         .write(
@@ -68,12 +68,12 @@ fn a_power_loss_takes_what_was_not_synced_and_drops_its_dones() {
     assert_eq!(disk.pump(), 1);
     storage
         .log()
-        .append(1, entries(3..=4), answers.done("unsynced"));
+        .append(1, entries(3..=4), completions.done("unsynced"));
     storage
         .state()
         .write(Space::Node, vec![Write::DeleteAll])
         .unwrap();
-    assert_eq!(answers.take(), [("synced", Ok(()))]);
+    assert_eq!(completions.take(), [("synced", Ok(()))]);
     assert_eq!(last(&storage), 4);
 
     disk.power_off();
@@ -84,12 +84,12 @@ fn a_power_loss_takes_what_was_not_synced_and_drops_its_dones() {
         Some(Bytes::from("1"))
     );
     disk.pump();
-    assert_eq!(answers.take(), [], "a dead process hears nothing");
+    assert_eq!(completions.take(), [], "a dead process hears nothing");
     assert_eq!(storage.log().bounds(1), Err(StorageError::Closed));
     storage
         .log()
-        .append(1, entries(3..=3), answers.done("dead"));
-    assert_eq!(answers.take(), [("dead", Err(StorageError::Closed))]);
+        .append(1, entries(3..=3), completions.done("dead"));
+    assert_eq!(completions.take(), [("dead", Err(StorageError::Closed))]);
 }
 
 /// The survivors, after a crash with the seed, of six unsynced entries in three calls and three
@@ -132,7 +132,7 @@ fn crashed(seed: u64) -> (u64, u64) {
 }
 
 #[test]
-fn a_crash_leaves_prefixes_and_repeats_with_its_seed() {
+fn crash_keeps_prefixes_and_is_deterministic() {
     let mut lasts = [0; 11];
     let (mut state_ahead, mut log_ahead) = (0, 0);
     for seed in 0..500 {
@@ -154,7 +154,7 @@ fn a_crash_leaves_prefixes_and_repeats_with_its_seed() {
 }
 
 #[test]
-fn what_a_reopened_disk_serves_is_durable() {
+fn reopened_disk_serves_only_durable_data() {
     let disk = queued();
     disk.open()
         .log()
@@ -169,32 +169,32 @@ fn what_a_reopened_disk_serves_is_durable() {
 }
 
 #[test]
-fn a_failed_sync_stops_the_engine() {
+fn failed_sync_stops_engine() {
     for disk in [queued(), Disk::new()] {
         let storage = disk.open();
-        let answers = Answers::default();
+        let completions = Completions::default();
         storage
             .log()
-            .append(1, entries(1..=1), answers.done("good"));
+            .append(1, entries(1..=1), completions.done("good"));
         disk.pump();
         disk.fail_syncs(1);
         storage
             .log()
-            .append(1, entries(2..=2), answers.done("fails"));
+            .append(1, entries(2..=2), completions.done("fails"));
         disk.pump();
         storage
             .log()
-            .append(1, entries(3..=3), answers.done("too late"));
+            .append(1, entries(3..=3), completions.done("too late"));
         disk.pump();
-        let come = answers.take();
-        assert_eq!(come[0], ("good", Ok(())));
+        let results = completions.take();
+        assert_eq!(results[0], ("good", Ok(())));
         assert!(
-            matches!(&come[1], ("fails", Err(StorageError::Io { .. }))),
-            "{come:?}"
+            matches!(&results[1], ("fails", Err(StorageError::Io { .. }))),
+            "{results:?}"
         );
         assert!(
-            matches!(&come[2], ("too late", Err(StorageError::Stopped { .. }))),
-            "{come:?}"
+            matches!(&results[2], ("too late", Err(StorageError::Stopped { .. }))),
+            "{results:?}"
         );
         assert!(matches!(
             storage.state().write(Space::Node, Vec::new()),
@@ -214,36 +214,36 @@ fn a_failed_sync_stops_the_engine() {
         assert_eq!(last(&storage), 1);
         storage
             .log()
-            .append(1, entries(2..=2), answers.done("again"));
+            .append(1, entries(2..=2), completions.done("again"));
         disk.pump();
-        assert_eq!(answers.take(), [("again", Ok(()))]);
+        assert_eq!(completions.take(), [("again", Ok(()))]);
     }
 }
 
 #[test]
-fn a_full_disk_stops_the_engine_until_there_is_space() {
+fn full_disk_stops_engine_until_reopened() {
     let disk = Disk::new();
     let storage = disk.open();
-    let answers = Answers::default();
+    let completions = Completions::default();
     storage
         .log()
-        .append(1, entries(1..=2), answers.done("fits"));
+        .append(1, entries(1..=2), completions.done("fits"));
     disk.set_capacity(Some(disk.used_bytes() + 10));
     storage
         .log()
-        .append(1, entries(3..=3), answers.done("too much"));
+        .append(1, entries(3..=3), completions.done("too much"));
     storage
         .log()
-        .put_record(1, "vote", Bytes::new(), answers.done("after it"));
-    let come = answers.take();
-    assert_eq!(come[0], ("fits", Ok(())));
+        .put_record(1, "vote", Bytes::new(), completions.done("after it"));
+    let results = completions.take();
+    assert_eq!(results[0], ("fits", Ok(())));
     assert!(
-        matches!(&come[1], ("too much", Err(StorageError::Full { .. }))),
-        "{come:?}"
+        matches!(&results[1], ("too much", Err(StorageError::Full { .. }))),
+        "{results:?}"
     );
     assert!(
-        matches!(&come[2], ("after it", Err(StorageError::Stopped { .. }))),
-        "{come:?}"
+        matches!(&results[2], ("after it", Err(StorageError::Stopped { .. }))),
+        "{results:?}"
     );
 
     disk.set_capacity(None);
@@ -251,10 +251,10 @@ fn a_full_disk_stops_the_engine_until_there_is_space() {
     assert_eq!(last(&storage), 2, "nothing of a refused append is there");
     storage
         .log()
-        .append(1, entries(3..=3), answers.done("fits now"));
-    assert_eq!(answers.take(), [("fits now", Ok(()))]);
+        .append(1, entries(3..=3), completions.done("fits now"));
+    assert_eq!(completions.take(), [("fits now", Ok(()))]);
     let used = disk.used_bytes();
-    storage.log().purge(1, 3, answers.done("purge"));
+    storage.log().purge(1, 3, completions.done("purge"));
     assert!(disk.used_bytes() < used);
     let big = Write::Put(Bytes::from("key"), Bytes::from(vec![0; 1000]));
     disk.set_capacity(Some(1000));
@@ -265,7 +265,7 @@ fn a_full_disk_stops_the_engine_until_there_is_space() {
 }
 
 #[test]
-fn a_slow_disk_syncs_on_the_simulators_clock() {
+fn slow_disk_syncs_on_simulated_clock() {
     let disk = Disk::new();
     let jobs: Arc<Mutex<Vec<(Duration, Job)>>> = Arc::default();
     let spawned = jobs.clone();
@@ -279,51 +279,51 @@ fn a_slow_disk_syncs_on_the_simulators_clock() {
         delay
     };
     let storage = disk.open();
-    let answers = Answers::default();
+    let completions = Completions::default();
     storage
         .log()
-        .append(1, entries(1..=1), answers.done("first"));
+        .append(1, entries(1..=1), completions.done("first"));
     storage
         .log()
-        .append(1, entries(2..=2), answers.done("during"));
+        .append(1, entries(2..=2), completions.done("during"));
     storage
         .log()
-        .append(2, entries(1..=1), answers.done("other group"));
-    assert_eq!((answers.take(), jobs.lock().len()), (vec![], 1));
+        .append(2, entries(1..=1), completions.done("other group"));
+    assert_eq!((completions.take(), jobs.lock().len()), (vec![], 1));
     disk.set_sync_delay(Duration::from_secs(1));
     assert_eq!(next_job(), Duration::from_millis(5));
     assert_eq!(
-        answers.take(),
+        completions.take(),
         [("first", Ok(()))],
         "the others came after this sync began"
     );
     assert_eq!(next_job(), Duration::from_secs(1));
     assert_eq!(
-        answers.take(),
+        completions.take(),
         [("during", Ok(())), ("other group", Ok(()))]
     );
     assert_eq!((jobs.lock().len(), storage.stats().log_syncs), (0, 2));
 
     storage
         .log()
-        .append(1, entries(3..=3), answers.done("lost"));
+        .append(1, entries(3..=3), completions.done("lost"));
     disk.power_off();
     let storage = disk.open();
     storage
         .log()
-        .append(1, entries(3..=3), answers.done("new process"));
+        .append(1, entries(3..=3), completions.done("new process"));
     next_job();
-    assert_eq!(answers.take(), [], "a dead process's sync does nothing");
+    assert_eq!(completions.take(), [], "a dead process's sync does nothing");
     next_job();
-    assert_eq!(answers.take(), [("new process", Ok(()))]);
+    assert_eq!(completions.take(), [("new process", Ok(()))]);
 }
 
 #[test]
-fn a_done_may_call_the_log_again() {
+fn callback_can_write_to_log() {
     for disk in [queued(), Disk::new()] {
         let storage = disk.open();
-        let (log, answers) = (storage.log(), Answers::default());
-        let (again, second) = (storage.log(), answers.done("second"));
+        let (log, completions) = (storage.log(), Completions::default());
+        let (again, second) = (storage.log(), completions.done("second"));
         log.append(
             1,
             entries(1..=1),
@@ -331,32 +331,34 @@ fn a_done_may_call_the_log_again() {
         );
         disk.pump();
         disk.pump();
-        assert_eq!(answers.take(), [("second", Ok(()))]);
+        assert_eq!(completions.take(), [("second", Ok(()))]);
     }
 }
 
 #[test]
-fn what_rots_is_found_noted_and_well_again_where_nobody_wrote() {
+fn injected_corruption_is_detected_and_can_be_undone() {
     let disk = Disk::new();
     let storage = disk.open();
-    let answers = Answers::default();
-    storage.log().append(1, entries(1..=4), answers.done("one"));
-    let rotten = disk.rot(4, &mut |below| below - 1);
-    assert_eq!(rotten.len(), 4);
-    assert_eq!(storage.damage(), None);
+    let completions = Completions::default();
+    storage
+        .log()
+        .append(1, entries(1..=4), completions.done("one"));
+    let corruptions = disk.corrupt_entries(4, &mut |below| below - 1);
+    assert_eq!(corruptions.len(), 4);
+    assert_eq!(storage.corruption(), None);
     assert!(storage.log().read(1, 1, 2, usize::MAX).is_err());
     assert!(matches!(
-        storage.damage(),
+        storage.corruption(),
         Some(StorageError::Corrupt { .. })
     ));
     // A later process has not found it yet.
     let storage = disk.open();
-    assert_eq!(storage.damage(), None);
-    storage.log().truncate_after(1, 3, answers.done("cut"));
+    assert_eq!(storage.corruption(), None);
+    storage.log().truncate_after(1, 3, completions.done("cut"));
     storage
         .log()
-        .append(1, entries(4..=4), answers.done("again"));
-    disk.unrot(&rotten);
+        .append(1, entries(4..=4), completions.done("again"));
+    disk.undo_corruption(&corruptions);
     assert_eq!(last(&storage), 4);
-    assert_eq!(storage.damage(), None);
+    assert_eq!(storage.corruption(), None);
 }

@@ -20,12 +20,12 @@ use warren_transport::{
 };
 
 #[derive(Default)]
-struct Count {
+struct CountingHandler {
     messages: AtomicU64,
     links: AtomicU64,
 }
 
-impl Handler for Count {
+impl Handler for CountingHandler {
     fn admit(&self, _: &Hello) -> Result<(), String> {
         Ok(())
     }
@@ -73,7 +73,7 @@ async fn main() {
 }
 
 /// Two nodes of ids 1 and 2, linked.
-async fn link() -> (Transport, Transport, Arc<Count>) {
+async fn link() -> (Transport, Transport, Arc<CountingHandler>) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ED25519).unwrap())
@@ -97,7 +97,7 @@ async fn link() -> (Transport, Transport, Arc<Count>) {
             incarnation: Incarnation(1),
             address: "127.0.0.1:1".into(),
             version: 1,
-            level: warren_model::Level::NEWEST,
+            level: warren_model::FeatureLevel::NEWEST,
         };
         let mut config = Config::new("127.0.0.1:0".parse().unwrap(), hello, tls, peers);
         if let Ok(window) = std::env::var("STREAM_WINDOW") {
@@ -105,7 +105,7 @@ async fn link() -> (Transport, Transport, Arc<Count>) {
         }
         config
     };
-    let received = Arc::new(Count::default());
+    let received = Arc::new(CountingHandler::default());
     let network = Arc::new(TokioNetwork::default());
     let b = Transport::start(config("b", 2, vec![]), network.clone(), received.clone())
         .await
@@ -127,7 +127,7 @@ async fn link() -> (Transport, Transport, Arc<Count>) {
 async fn one_way(
     a: &Transport,
     b: &Transport,
-    received: &Count,
+    received: &CountingHandler,
     size: usize,
     frames_at_once: usize,
     seconds: u64,
@@ -183,7 +183,7 @@ async fn round_trips(a: &Transport, b: &Transport, count: usize) -> String {
         from.request(
             to,
             TrafficClass::Raft,
-            Frame::of_head(&b"ping"[..]),
+            Frame::from_head(&b"ping"[..]),
             Duration::from_secs(5),
         )
         .await

@@ -14,11 +14,11 @@ pub(crate) enum CloseCode {
     /// The peer's bytes make no sense.
     Protocol,
     /// The peer takes nothing in.
-    Stuck,
+    Stalled,
     /// The node's user wants the link down.
-    Unwanted,
+    Requested,
     /// Not an error: a knock was heard.
-    Heard,
+    DialBackAccepted,
 }
 
 impl CloseCode {
@@ -28,75 +28,77 @@ impl CloseCode {
             CloseCode::Refused => 1,
             CloseCode::Replaced => 2,
             CloseCode::Protocol => 3,
-            CloseCode::Stuck => 4,
-            CloseCode::Unwanted => 5,
-            CloseCode::Heard => 6,
+            CloseCode::Stalled => 4,
+            CloseCode::Requested => 5,
+            CloseCode::DialBackAccepted => 6,
         })
     }
 }
 
 /// How a connection ended, as far as what follows depends on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Ended {
+pub(crate) enum Disconnect {
     /// The peer refused us, or TLS did on either side: trying again helps only when something is changed.
     Refused(String),
     /// The peer heard our knock.
-    Heard,
+    DialBackAccepted,
     /// Anything else.
     Lost(String),
 }
 
-impl Ended {
-    pub(crate) fn of(error: &ConnectionError) -> Ended {
+impl Disconnect {
+    pub(crate) fn from_error(error: &ConnectionError) -> Disconnect {
         match error {
             ConnectionError::ApplicationClosed(close)
-                if close.error_code == CloseCode::Heard.value() =>
+                if close.error_code == CloseCode::DialBackAccepted.value() =>
             {
-                Ended::Heard
+                Disconnect::DialBackAccepted
             }
             ConnectionError::ApplicationClosed(close)
                 if close.error_code == CloseCode::Refused.value() =>
             {
-                Ended::Refused(String::from_utf8_lossy(&close.reason).into_owned())
+                Disconnect::Refused(String::from_utf8_lossy(&close.reason).into_owned())
             }
             ConnectionError::ApplicationClosed(close) if close.reason.is_empty() => {
-                Ended::Lost("the peer closed it".into())
+                Disconnect::Lost("the peer closed it".into())
             }
-            ConnectionError::ApplicationClosed(close) => Ended::Lost(format!(
+            ConnectionError::ApplicationClosed(close) => Disconnect::Lost(format!(
                 "the peer closed it: {}",
                 String::from_utf8_lossy(&close.reason)
             )),
             ConnectionError::TransportError(error) => match tls_alert(error.code) {
-                Some(alert) => Ended::Refused(format!(
+                Some(alert) => Disconnect::Refused(format!(
                     "the peer's certificate was refused: {} ({alert})",
                     error.reason
                 )),
-                None => Ended::Lost(error.to_string()),
+                None => Disconnect::Lost(error.to_string()),
             },
             ConnectionError::ConnectionClosed(close) => match tls_alert(close.error_code) {
-                Some(alert) => {
-                    Ended::Refused(format!("the peer refused this node's certificate: {alert}"))
-                }
-                None => Ended::Lost(close.to_string()),
+                Some(alert) => Disconnect::Refused(format!(
+                    "the peer refused this node's certificate: {alert}"
+                )),
+                None => Disconnect::Lost(close.to_string()),
             },
-            ConnectionError::Reset => Ended::Lost(
+            ConnectionError::Reset => Disconnect::Lost(
                 "the peer does not know the link any more: it was restarted, or gave it up".into(),
             ),
             ConnectionError::TimedOut => {
-                Ended::Lost("nothing was heard of the peer for the idle timeout".into())
+                Disconnect::Lost("nothing was heard of the peer for the idle timeout".into())
             }
-            ConnectionError::LocallyClosed => Ended::Lost("closed by this node".into()),
+            ConnectionError::LocallyClosed => Disconnect::Lost("closed by this node".into()),
             ConnectionError::VersionMismatch => {
-                Ended::Refused("the peer speaks another version of QUIC".into())
+                Disconnect::Refused("the peer speaks another version of QUIC".into())
             }
-            ConnectionError::CidsExhausted => Ended::Lost("QUIC ran out of connection ids".into()),
+            ConnectionError::CidsExhausted => {
+                Disconnect::Lost("QUIC ran out of connection ids".into())
+            }
         }
     }
 
-    pub(crate) fn text(self) -> String {
+    pub(crate) fn into_message(self) -> String {
         match self {
-            Ended::Refused(text) | Ended::Lost(text) => text,
-            Ended::Heard => "the peer heard the knock".into(),
+            Disconnect::Refused(text) | Disconnect::Lost(text) => text,
+            Disconnect::DialBackAccepted => "the peer heard the knock".into(),
         }
     }
 }

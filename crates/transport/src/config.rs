@@ -30,7 +30,7 @@ pub struct Config {
     /// Seed of QUIC's own randomness; for simulation. None: the system's.
     pub rng_seed: Option<[u8; 32]>,
     /// Bounds on what is kept and accepted.
-    pub limits: Limits,
+    pub limits: TransportLimits,
 }
 
 impl Config {
@@ -44,7 +44,7 @@ impl Config {
             heartbeat: Duration::from_millis(200),
             idle_timeout: Duration::from_millis(1_500),
             rng_seed: None,
-            limits: Limits::default(),
+            limits: TransportLimits::default(),
         }
     }
 
@@ -67,7 +67,7 @@ impl Config {
 
 /// Bounds on what is kept and accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
+pub struct TransportLimits {
     /// Longest frame, head and bulk together with 17 bytes before them. Must be equal on all nodes.
     pub frame_bytes_max: usize,
     /// When so much waits on one stream of one link, the peer is stuck and the link closed.
@@ -85,7 +85,7 @@ pub struct Limits {
     pub redial_max: Duration,
 }
 
-impl Default for Limits {
+impl Default for TransportLimits {
     fn default() -> Self {
         Self {
             frame_bytes_max: 768 << 20,
@@ -98,7 +98,7 @@ impl Default for Limits {
     }
 }
 
-impl Limits {
+impl TransportLimits {
     fn validate(&self) -> Result<(), String> {
         if self.frame_bytes_max > u32::MAX as usize || self.frame_bytes_max < 1_024 {
             return Err(format!(

@@ -24,7 +24,7 @@ pub enum StartError {
 
 /// Why a frame was not queued.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unreachable {
+pub enum SendFrameError {
     /// There is no link to the node now; one is sought if it is a peer.
     #[error("there is no link to node {node}")]
     NoLink {
@@ -44,7 +44,7 @@ pub enum Unreachable {
     /// More is waiting on the stream than allowed: the peer takes nothing in. The link is being
     /// closed.
     #[error("node {node} takes nothing in: {queued} bytes wait for it; its link is closed")]
-    Stuck {
+    Stalled {
         /// The node addressed.
         node: NodeId,
         /// Bytes waiting on the stream.

@@ -107,7 +107,7 @@ impl Frame {
     }
 
     /// A frame with a head only.
-    pub fn of_head(head: impl Into<Bytes>) -> Self {
+    pub fn from_head(head: impl Into<Bytes>) -> Self {
         Self {
             head: head.into(),
             bulk: Bytes::new(),
@@ -129,7 +129,7 @@ impl fmt::Debug for Frame {
 
 /// The meaning of a frame to its receiver.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum FrameKind {
     Message,
     Request,
     Reply,
@@ -137,22 +137,22 @@ pub(crate) enum Kind {
     NoReply,
 }
 
-impl Kind {
+impl FrameKind {
     fn byte(self) -> u8 {
         match self {
-            Kind::Message => 0,
-            Kind::Request => 1,
-            Kind::Reply => 2,
-            Kind::NoReply => 3,
+            FrameKind::Message => 0,
+            FrameKind::Request => 1,
+            FrameKind::Reply => 2,
+            FrameKind::NoReply => 3,
         }
     }
 
-    fn from_byte(byte: u8) -> Option<Kind> {
+    fn from_byte(byte: u8) -> Option<FrameKind> {
         match byte {
-            0 => Some(Kind::Message),
-            1 => Some(Kind::Request),
-            2 => Some(Kind::Reply),
-            3 => Some(Kind::NoReply),
+            0 => Some(FrameKind::Message),
+            1 => Some(FrameKind::Request),
+            2 => Some(FrameKind::Reply),
+            3 => Some(FrameKind::NoReply),
             _ => None,
         }
     }
@@ -161,7 +161,7 @@ impl Kind {
 /// A frame with what stands before it on the wire.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Envelope {
-    pub kind: Kind,
+    pub kind: FrameKind,
     pub id: u64,
     pub frame: Frame,
 }
@@ -172,15 +172,15 @@ const FIXED_LEN: usize = 1 + 8 + 4;
 const PREFIX_LEN: usize = TOTAL_LEN + FIXED_LEN;
 
 /// Size of the pieces that small frames are copied into: QUIC searches its unacknowledged pieces for every packet, so few large ones beat many small ones.
-const PIECE_LEN: usize = 64 * 1024;
+const CHUNK_LEN: usize = 64 * 1024;
 /// Bulk of at least this is handed to QUIC as it is, not copied.
-const SHARE_LEN: usize = 16 * 1024;
+const ZERO_COPY_MIN_LEN: usize = 16 * 1024;
 
 /// Gathers frames into pieces for one write.
 #[derive(Default)]
 pub(crate) struct Encoder {
-    pieces: Vec<Bytes>,
-    open: BytesMut,
+    chunks: Vec<Bytes>,
+    current: BytesMut,
     len: usize,
 }
 
@@ -191,28 +191,28 @@ impl Encoder {
         self.len += frame.wire_len();
         let copied = PREFIX_LEN
             + frame.head.len()
-            + if frame.bulk.len() < SHARE_LEN {
+            + if frame.bulk.len() < ZERO_COPY_MIN_LEN {
                 frame.bulk.len()
             } else {
                 0
             };
-        if !self.open.is_empty() && self.open.len() + copied > PIECE_LEN {
-            self.close_piece();
+        if !self.current.is_empty() && self.current.len() + copied > CHUNK_LEN {
+            self.finish_chunk();
         }
-        if self.open.capacity() < copied {
-            self.open.reserve(copied.max(PIECE_LEN));
+        if self.current.capacity() < copied {
+            self.current.reserve(copied.max(CHUNK_LEN));
         }
-        self.open
+        self.current
             .put_u32_le(wire_u32(FIXED_LEN + frame.head.len() + frame.bulk.len()));
-        self.open.put_u8(kind.byte());
-        self.open.put_u64_le(id);
-        self.open.put_u32_le(wire_u32(frame.head.len()));
-        self.open.put_slice(&frame.head);
-        if frame.bulk.len() < SHARE_LEN {
-            self.open.put_slice(&frame.bulk);
+        self.current.put_u8(kind.byte());
+        self.current.put_u64_le(id);
+        self.current.put_u32_le(wire_u32(frame.head.len()));
+        self.current.put_slice(&frame.head);
+        if frame.bulk.len() < ZERO_COPY_MIN_LEN {
+            self.current.put_slice(&frame.bulk);
         } else {
-            self.close_piece();
-            self.pieces.push(frame.bulk);
+            self.finish_chunk();
+            self.chunks.push(frame.bulk);
         }
     }
 
@@ -223,14 +223,14 @@ impl Encoder {
 
     /// The pieces gathered, to be written in order.
     pub(crate) fn take(&mut self) -> Vec<Bytes> {
-        self.close_piece();
+        self.finish_chunk();
         self.len = 0;
-        std::mem::take(&mut self.pieces)
+        std::mem::take(&mut self.chunks)
     }
 
-    fn close_piece(&mut self) {
-        if !self.open.is_empty() {
-            self.pieces.push(self.open.split().freeze());
+    fn finish_chunk(&mut self) {
+        if !self.current.is_empty() {
+            self.chunks.push(self.current.split().freeze());
         }
     }
 }
@@ -256,13 +256,13 @@ impl Decoder {
     }
 
     /// Takes in what arrived.
-    pub(crate) fn push(&mut self, arrived: &[u8]) {
+    pub(crate) fn push(&mut self, received: &[u8]) {
         let spare = self.buffer.capacity() - self.buffer.len();
-        if spare < arrived.len() {
+        if spare < received.len() {
             // At least doubles when a frame is longer than the buffer: what it may take is known only from what has come.
-            self.buffer.reserve(arrived.len().max(PIECE_LEN));
+            self.buffer.reserve(received.len().max(CHUNK_LEN));
         }
-        self.buffer.extend_from_slice(arrived);
+        self.buffer.extend_from_slice(received);
     }
 
     /// The next whole frame, if it is here. An error says what is wrong with the peer's bytes; the stream is of no use then.
@@ -285,7 +285,7 @@ impl Decoder {
     }
 
     /// total, kind and head_len, each checked as soon as it is here.
-    fn peek(&self) -> Result<Option<(usize, Kind, usize)>, String> {
+    fn peek(&self) -> Result<Option<(usize, FrameKind, usize)>, String> {
         let Some(prefix) = self.buffer.get(..TOTAL_LEN) else {
             return Ok(None);
         };
@@ -299,7 +299,7 @@ impl Decoder {
         let Some(prefix) = self.buffer.get(..PREFIX_LEN) else {
             return Ok(None);
         };
-        let kind = Kind::from_byte(prefix[4])
+        let kind = FrameKind::from_byte(prefix[4])
             .ok_or_else(|| format!("a frame of unknown kind {} arrived", prefix[4]))?;
         let head_len = u32::from_le_bytes(array(&prefix[13..17])) as usize;
         if head_len > total - FIXED_LEN {
@@ -322,7 +322,7 @@ fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
 mod tests {
     use super::*;
 
-    fn envelope(kind: Kind, id: u64, head: usize, bulk: usize) -> Envelope {
+    fn envelope(kind: FrameKind, id: u64, head: usize, bulk: usize) -> Envelope {
         let fill = |len: usize, salt: usize| -> Bytes {
             (0..len)
                 .map(|i| (i * 7 + salt) as u8)
@@ -341,14 +341,14 @@ mod tests {
     }
 
     #[test]
-    fn frames_survive_any_cut() {
+    fn frames_round_trip_at_any_chunk_size() {
         let sent = vec![
-            envelope(Kind::Message, 0, 0, 0),
-            envelope(Kind::Request, 1, 5, 0),
-            envelope(Kind::Reply, u64::MAX, 0, SHARE_LEN),
-            envelope(Kind::NoReply, 9, 0, 0),
-            envelope(Kind::Message, 0, 300, SHARE_LEN - 1),
-            envelope(Kind::Message, 0, 100_000, 200_000),
+            envelope(FrameKind::Message, 0, 0, 0),
+            envelope(FrameKind::Request, 1, 5, 0),
+            envelope(FrameKind::Reply, u64::MAX, 0, ZERO_COPY_MIN_LEN),
+            envelope(FrameKind::NoReply, 9, 0, 0),
+            envelope(FrameKind::Message, 0, 300, ZERO_COPY_MIN_LEN - 1),
+            envelope(FrameKind::Message, 0, 100_000, 200_000),
         ];
         let mut encoder = Encoder::default();
         for e in &sent {
@@ -369,25 +369,25 @@ mod tests {
     }
 
     #[test]
-    fn small_frames_share_a_piece_and_large_bulk_is_not_copied() {
+    fn encoder_coalesces_small_frames_and_shares_large_bulk() {
         let mut encoder = Encoder::default();
-        let bulk = Bytes::from(vec![7u8; SHARE_LEN]);
+        let bulk = Bytes::from(vec![7u8; ZERO_COPY_MIN_LEN]);
         for _ in 0..50 {
-            encoder.push(envelope(Kind::Message, 0, 10, 1_000));
+            encoder.push(envelope(FrameKind::Message, 0, 10, 1_000));
         }
         encoder.push(Envelope {
-            kind: Kind::Message,
+            kind: FrameKind::Message,
             id: 0,
             frame: Frame::new("head", bulk.clone()),
         });
-        let pieces = encoder.take();
-        assert_eq!(pieces.len(), 2);
-        assert_eq!(pieces[1].as_ptr(), bulk.as_ptr());
+        let chunks = encoder.take();
+        assert_eq!(chunks.len(), 2);
+        assert_eq!(chunks[1].as_ptr(), bulk.as_ptr());
         assert_eq!(encoder.len(), 0);
     }
 
     #[test]
-    fn hostile_lengths_are_refused_before_anything_is_allocated() {
+    fn invalid_length_is_rejected_before_allocation() {
         let frame = |total: u32, kind: u8, head_len: u32| {
             let mut b = total.to_le_bytes().to_vec();
             b.push(kind);
@@ -395,7 +395,7 @@ mod tests {
             b.extend_from_slice(&head_len.to_le_bytes());
             b
         };
-        for (bytes, says) in [
+        for (bytes, expected) in [
             (u32::MAX.to_le_bytes().to_vec(), "4294967295 bytes"),
             (12u32.to_le_bytes().to_vec(), "12 bytes"),
             (1_021u32.to_le_bytes().to_vec(), "1021 bytes"),
@@ -406,7 +406,7 @@ mod tests {
             let mut decoder = Decoder::new(1_024);
             decoder.push(&bytes);
             let error = decoder.next().unwrap_err();
-            assert!(error.contains(says), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
         let mut decoder = Decoder::new(768 << 20);
         decoder.push(&frame(700 << 20, 0, 0));

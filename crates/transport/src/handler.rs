@@ -26,44 +26,44 @@ pub trait Handler: Send + Sync + 'static {
     fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo);
 
     /// The peer at this address refused our dial, or we refused the peer found there. Called once a reason, not at each retry.
-    fn refused(&self, peer_address: &str, reason: String) {
+    fn dial_refused(&self, peer_address: &str, reason: String) {
         let _ = (peer_address, reason);
     }
 
     /// Somebody who connected from this address, as far as is known who, was not let in. Called once a reason, not at each attempt.
-    fn turned_away(&self, who: &str, address: &str, reason: &str) {
-        let _ = (who, address, reason);
+    fn incoming_refused(&self, peer: &str, address: &str, reason: &str) {
+        let _ = (peer, address, reason);
     }
 }
 
 /// Answers one request. Dropping it tells the requester at once that no reply will come.
-pub struct ReplyTo(Option<Route>);
+pub struct ReplyTo(Option<ReplyRoute>);
 
-enum Route {
+enum ReplyRoute {
     Link {
         link: Arc<Link>,
         class: TrafficClass,
         id: u64,
     },
-    Own(oneshot::Sender<Result<Frame, RequestError>>),
+    Loopback(oneshot::Sender<Result<Frame, RequestError>>),
 }
 
 impl ReplyTo {
-    pub(crate) fn over(link: Arc<Link>, class: TrafficClass, id: u64) -> Self {
-        Self(Some(Route::Link { link, class, id }))
+    pub(crate) fn for_link(link: Arc<Link>, class: TrafficClass, id: u64) -> Self {
+        Self(Some(ReplyRoute::Link { link, class, id }))
     }
 
-    pub(crate) fn own(requester: oneshot::Sender<Result<Frame, RequestError>>) -> Self {
-        Self(Some(Route::Own(requester)))
+    pub(crate) fn for_loopback(requester: oneshot::Sender<Result<Frame, RequestError>>) -> Self {
+        Self(Some(ReplyRoute::Loopback(requester)))
     }
 
     /// Sends the reply, on the stream that the request came on. It is lost if the link is down by
     /// now.
     pub fn send(mut self, frame: Frame) {
         match self.0.take() {
-            Some(Route::Link { link, class, id }) => link.reply(class, id, frame),
+            Some(ReplyRoute::Link { link, class, id }) => link.reply(class, id, frame),
             // The requester may have given up.
-            Some(Route::Own(requester)) => drop(requester.send(Ok(frame))),
+            Some(ReplyRoute::Loopback(requester)) => drop(requester.send(Ok(frame))),
             None => {}
         }
     }
@@ -72,8 +72,10 @@ impl ReplyTo {
 impl Drop for ReplyTo {
     fn drop(&mut self) {
         match self.0.take() {
-            Some(Route::Link { link, class, id }) => link.give_no_reply(class, id),
-            Some(Route::Own(requester)) => drop(requester.send(Err(RequestError::Refused))),
+            Some(ReplyRoute::Link { link, class, id }) => link.send_no_reply(class, id),
+            Some(ReplyRoute::Loopback(requester)) => {
+                drop(requester.send(Err(RequestError::Refused)))
+            }
             None => {}
         }
     }
@@ -82,10 +84,10 @@ impl Drop for ReplyTo {
 impl fmt::Debug for ReplyTo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Some(Route::Link { link, class, id }) => {
+            Some(ReplyRoute::Link { link, class, id }) => {
                 write!(f, "ReplyTo({}, {class:?}, {id})", link.hello.name)
             }
-            Some(Route::Own(_)) => write!(f, "ReplyTo(own)"),
+            Some(ReplyRoute::Loopback(_)) => write!(f, "ReplyTo(own)"),
             None => write!(f, "ReplyTo(answered)"),
         }
     }

@@ -7,7 +7,7 @@
 
 use bytes::BufMut;
 use quinn::RecvStream;
-use warren_model::{Incarnation, Level, NodeId};
+use warren_model::{FeatureLevel, Incarnation, NodeId};
 
 /// A node's description of itself when a link opens; both sides check the other's.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,7 +26,7 @@ pub struct Hello {
     /// equal versions only.
     pub version: u32,
     /// The newest level that the node knows of what is said over links.
-    pub level: Level,
+    pub level: FeatureLevel,
 }
 
 /// Longest name, in bytes.
@@ -34,9 +34,9 @@ pub(crate) const NAME_LEN_MAX: usize = 255;
 /// Longest address, in bytes.
 pub(crate) const ADDRESS_LEN_MAX: usize = 1_024;
 /// Room for what newer releases say.
-const MORE_LEN_MAX: usize = 256;
+const EXTENSION_LEN_MAX: usize = 256;
 const BODY_LEN_MAX: usize =
-    1 + 16 + 8 + 8 + 2 + NAME_LEN_MAX + 2 + ADDRESS_LEN_MAX + 1 + MORE_LEN_MAX;
+    1 + 16 + 8 + 8 + 2 + NAME_LEN_MAX + 2 + ADDRESS_LEN_MAX + 1 + EXTENSION_LEN_MAX;
 
 impl Hello {
     /// Whether it can be sent at all: names and addresses have limits.
@@ -79,21 +79,21 @@ impl Hello {
     pub(crate) async fn read(
         stream: &mut RecvStream,
         own_version: u32,
-    ) -> Result<Hello, ReadError> {
+    ) -> Result<Hello, HelloError> {
         let mut prefix = [0; 6];
         stream
             .read_exact(&mut prefix)
             .await
-            .map_err(ReadError::stream)?;
+            .map_err(HelloError::stream)?;
         let version = u32::from_le_bytes([prefix[0], prefix[1], prefix[2], prefix[3]]);
         if version != own_version {
-            return Err(ReadError::Unacceptable(format!(
+            return Err(HelloError::Unacceptable(format!(
                 "protocol versions differ: one node speaks version {version}, the other {own_version}; run neighbouring releases of Warren"
             )));
         }
         let len = usize::from(u16::from_le_bytes([prefix[4], prefix[5]]));
         if len > BODY_LEN_MAX {
-            return Err(ReadError::Unacceptable(format!(
+            return Err(HelloError::Unacceptable(format!(
                 "a greeting of {len} bytes was announced; allowed are {BODY_LEN_MAX}"
             )));
         }
@@ -101,9 +101,9 @@ impl Hello {
         stream
             .read_exact(&mut body)
             .await
-            .map_err(ReadError::stream)?;
+            .map_err(HelloError::stream)?;
         Self::decode(version, &body)
-            .ok_or_else(|| ReadError::Unacceptable("the peer's greeting is malformed".into()))
+            .ok_or_else(|| HelloError::Unacceptable("the peer's greeting is malformed".into()))
     }
 
     fn decode(version: u32, mut body: &[u8]) -> Option<Hello> {
@@ -116,7 +116,7 @@ impl Hello {
             String::from_utf8(body.split_off(..usize::from(len))?.to_vec()).ok()
         };
         let (name, address) = (text()?, text()?);
-        let level = Level(*body.first()?);
+        let level = FeatureLevel(*body.first()?);
         let hello = Hello {
             cluster: has_cluster.then_some(cluster),
             node: NodeId(node),
@@ -131,16 +131,16 @@ impl Hello {
 }
 
 /// Why no Hello could be read.
-pub(crate) enum ReadError {
+pub(crate) enum HelloError {
     /// The stream or connection ended.
     Lost(String),
     /// It came, and the link cannot be.
     Unacceptable(String),
 }
 
-impl ReadError {
+impl HelloError {
     fn stream(error: quinn::ReadExactError) -> Self {
-        ReadError::Lost(error.to_string())
+        HelloError::Lost(error.to_string())
     }
 }
 
@@ -156,12 +156,12 @@ mod tests {
             incarnation: Incarnation(3),
             address: "host:25672".into(),
             version: 9,
-            level: Level(3),
+            level: FeatureLevel(3),
         }
     }
 
     #[test]
-    fn a_greeting_survives_the_wire() {
+    fn hello_round_trips() {
         for sent in [
             hello(),
             Hello {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_greetings_are_refused() {
+    fn malformed_hello_is_rejected() {
         let body = hello().encode()[6..].to_vec();
         for cut in 0..body.len() {
             assert_eq!(Hello::decode(9, &body[..cut]), None, "cut to {cut}");

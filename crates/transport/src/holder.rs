@@ -12,19 +12,19 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// The holder of a certificate that was checked before, as the certificate names it.
 #[derive(Clone, Debug)]
-pub(crate) struct Holder {
+pub(crate) struct CertificateIdentity {
     subject: String,
     /// DNS names, and addresses: a node may be called like one, and its certificate has it as such.
     names: Vec<String>,
     /// Good for a client's end of a connection only.
-    is_client: bool,
+    is_client_only: bool,
 }
 
 /// Names that are told when something is wrong with them.
-const NAMES_TOLD: usize = 8;
+const DISPLAYED_NAMES_MAX: usize = 8;
 
-impl Holder {
-    pub(crate) fn read(certificate: &[u8]) -> Result<Self, String> {
+impl CertificateIdentity {
+    pub(crate) fn from_der(certificate: &[u8]) -> Result<Self, String> {
         let (_, certificate) =
             X509Certificate::from_der(certificate).map_err(|error| error.to_string())?;
         let alternatives = certificate
@@ -46,33 +46,33 @@ impl Holder {
         Ok(Self {
             subject: certificate.subject().to_string(),
             names: names.collect(),
-            is_client: uses.is_some_and(|uses| !uses.value.server_auth && !uses.value.any),
+            is_client_only: uses.is_some_and(|uses| !uses.value.server_auth && !uses.value.any),
         })
     }
 
     /// The holder at the other end. An error is why it cannot be a node, in words for both ends.
-    pub(crate) fn of(connection: &Connection) -> Result<Self, String> {
-        let shown = connection
+    pub(crate) fn from_connection(connection: &Connection) -> Result<Self, String> {
+        let presented = connection
             .peer_identity()
-            .and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
-        let own = shown.as_ref().and_then(|chain| chain.first());
-        let holder = Self::read(own.ok_or("no certificate was shown")?)?;
-        let problem = if !holder.is_called(SERVER_NAME) {
+            .and_then(|presented| presented.downcast::<Vec<CertificateDer<'static>>>().ok());
+        let leaf = presented.as_ref().and_then(|chain| chain.first());
+        let identity = Self::from_der(leaf.ok_or("no certificate was shown")?)?;
+        let problem = if !identity.has_name(SERVER_NAME) {
             format!("it lacks the DNS name {SERVER_NAME:?}")
-        } else if holder.is_client {
+        } else if identity.is_client_only {
             "it is for clients only".to_owned()
         } else {
-            return Ok(holder);
+            return Ok(identity);
         };
         Err(format!(
             "the certificate of {:?} is not a node's: {problem}",
-            holder.subject
+            identity.subject
         ))
     }
 
     /// Whether the certificate carries that name; its case does not matter, nor how an address is
     /// written.
-    pub(crate) fn is_called(&self, name: &str) -> bool {
+    pub(crate) fn has_name(&self, name: &str) -> bool {
         let name = name
             .parse::<IpAddr>()
             .map_or_else(|_| name.to_owned(), |ip| ip.to_string());
@@ -80,15 +80,15 @@ impl Holder {
     }
 
     /// The names that it carries, to be told.
-    pub(crate) fn names(&self) -> String {
-        let told = self.names.iter().take(NAMES_TOLD);
-        let told: Vec<String> = told.map(|name| format!("{name:?}")).collect();
-        let more = if self.names.len() > NAMES_TOLD {
+    pub(crate) fn display_names(&self) -> String {
+        let quoted = self.names.iter().take(DISPLAYED_NAMES_MAX);
+        let quoted: Vec<String> = quoted.map(|name| format!("{name:?}")).collect();
+        let more = if self.names.len() > DISPLAYED_NAMES_MAX {
             ", …"
         } else {
             ""
         };
-        told.join(", ") + more
+        quoted.join(", ") + more
     }
 }
 

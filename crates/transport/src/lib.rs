@@ -55,8 +55,8 @@ mod tls;
 mod traffic;
 mod transport;
 
-pub use config::{Config, Limits, PeerAddress};
-pub use error::{RequestError, StartError, Unreachable};
+pub use config::{Config, PeerAddress, TransportLimits};
+pub use error::{RequestError, SendFrameError, StartError};
 pub use frame::{Frame, TrafficClass};
 pub use handler::{Handler, ReplyTo};
 pub use hello::Hello;
@@ -65,6 +65,6 @@ pub use network::{Network, TokioNetwork};
 #[cfg(feature = "turmoil")]
 pub use sim::SimNetwork;
 pub use tls::{SERVER_NAME, Tls, TlsError};
-pub use traffic::{ClassTraffic, Volume};
+pub use traffic::{ClassTraffic, TrafficVolume};
 pub use transport::Transport;
 pub use warren_model::{Incarnation, NodeId};

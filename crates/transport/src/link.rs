@@ -5,10 +5,10 @@
 //! is told down. A link is always ended by closing its connection.
 
 use crate::{
-    Frame, Handler, Hello, RequestError, TrafficClass, Unreachable,
-    close::{CloseCode, Ended},
-    config::Limits,
-    frame::{CLASSES, Decoder, Encoder, Envelope, Kind},
+    Frame, Handler, Hello, RequestError, SendFrameError, TrafficClass,
+    close::{CloseCode, Disconnect},
+    config::TransportLimits,
+    frame::{CLASSES, Decoder, Encoder, Envelope, FrameKind},
     handler::ReplyTo,
     queue::{PushError, SendQueue},
     traffic::{ClassTraffic, Counters},
@@ -77,20 +77,20 @@ pub(crate) struct Link {
     pub connection: Connection,
     dialled: bool,
     since: Instant,
-    limits: Limits,
+    limits: TransportLimits,
     queues: [SendQueue; CLASSES],
     counters: Counters,
-    requests: Mutex<Requests>,
+    requests: Mutex<PendingRequests>,
     /// Set as soon as the end is known, before the link is taken off the list of links.
     closing: AtomicBool,
     /// Why this side closed it, if it did.
-    own_reason: OnceLock<String>,
+    local_close_reason: OnceLock<String>,
 }
 
 #[derive(Default)]
-struct Requests {
+struct PendingRequests {
     last_id: u64,
-    open: BTreeMap<u64, oneshot::Sender<Result<Frame, RequestError>>>,
+    pending: BTreeMap<u64, oneshot::Sender<Result<Frame, RequestError>>>,
     closed: bool,
 }
 
@@ -100,7 +100,7 @@ impl Link {
         hello: Hello,
         connection: Connection,
         dialled: bool,
-        limits: Limits,
+        limits: TransportLimits,
     ) -> Self {
         Self {
             id,
@@ -113,18 +113,18 @@ impl Link {
             counters: Counters::default(),
             requests: Mutex::default(),
             closing: AtomicBool::new(false),
-            own_reason: OnceLock::new(),
+            local_close_reason: OnceLock::new(),
         }
     }
 
     /// Serves the link until its end and says why it ended. All that belongs to the link is over when this returns.
     pub(crate) async fn run(
         self: &Arc<Self>,
-        classes: Streams,
+        streams: Streams,
         handler: Arc<dyn Handler>,
     ) -> String {
         let mut tasks = JoinSet::new();
-        for (class, (send, recv)) in TrafficClass::ALL.into_iter().zip(classes) {
+        for (class, (send, recv)) in TrafficClass::ALL.into_iter().zip(streams) {
             let (link, handler) = (self.clone(), handler.clone());
             tasks.spawn(async move { link.read_stream(class, recv, &*handler).await });
             let link = self.clone();
@@ -137,22 +137,25 @@ impl Link {
             }
             self.close(CloseCode::Protocol, "a stream ended");
         }
-        let open = {
+        let pending = {
             let mut requests = self.requests.lock();
             requests.closed = true;
-            std::mem::take(&mut requests.open)
+            std::mem::take(&mut requests.pending)
         };
-        for requester in open.into_values() {
+        for requester in pending.into_values() {
             // The requester may have given up.
             let _ = requester.send(Err(RequestError::LinkLost));
         }
-        self.end_reason()
+        self.close_reason()
     }
 
-    fn end_reason(&self) -> String {
-        match (self.connection.close_reason(), self.own_reason.get()) {
+    fn close_reason(&self) -> String {
+        match (
+            self.connection.close_reason(),
+            self.local_close_reason.get(),
+        ) {
             (Some(quinn::ConnectionError::LocallyClosed) | None, Some(own)) => own.clone(),
-            (Some(error), _) => Ended::of(&error).text(),
+            (Some(error), _) => Disconnect::from_error(&error).into_message(),
             (None, None) => "it ended".into(),
         }
     }
@@ -162,7 +165,7 @@ impl Link {
         self.closing.store(true, Ordering::Release);
         // A connection that has ended already ended for its own reason.
         if self.connection.close_reason().is_none()
-            && self.own_reason.set(reason.to_owned()).is_ok()
+            && self.local_close_reason.set(reason.to_owned()).is_ok()
         {
             self.connection.close(code.value(), reason.as_bytes());
         }
@@ -195,18 +198,18 @@ impl Link {
         self.queues[class.index()].bytes()
     }
 
-    pub(crate) fn send(&self, class: TrafficClass, frame: Frame) -> Result<(), Unreachable> {
+    pub(crate) fn send(&self, class: TrafficClass, frame: Frame) -> Result<(), SendFrameError> {
         self.push(
             class,
             Envelope {
-                kind: Kind::Message,
+                kind: FrameKind::Message,
                 id: 0,
                 frame,
             },
         )
     }
 
-    /// Queues a request. The receiver gets its outcome; [`Link::forget`] gives it up.
+    /// Queues a request. The receiver gets its outcome; [`Link::cancel_request`] gives it up.
     pub(crate) fn request(
         &self,
         class: TrafficClass,
@@ -220,75 +223,75 @@ impl Link {
             }
             requests.last_id += 1;
             let id = requests.last_id;
-            requests.open.insert(id, requester);
+            requests.pending.insert(id, requester);
             id
         };
         if let Err(error) = self.push(
             class,
             Envelope {
-                kind: Kind::Request,
+                kind: FrameKind::Request,
                 id,
                 frame,
             },
         ) {
             tracing::debug!(peer = %self.hello.name, %error, "a request was not sent");
-            self.forget(id);
+            self.cancel_request(id);
             return Err(RequestError::Unreachable);
         }
         Ok((id, outcome))
     }
 
-    pub(crate) fn forget(&self, id: u64) {
-        self.requests.lock().open.remove(&id);
+    pub(crate) fn cancel_request(&self, id: u64) {
+        self.requests.lock().pending.remove(&id);
     }
 
     pub(crate) fn reply(&self, class: TrafficClass, id: u64, frame: Frame) {
         match self.push(
             class,
             Envelope {
-                kind: Kind::Reply,
+                kind: FrameKind::Reply,
                 id,
                 frame,
             },
         ) {
-            Ok(()) | Err(Unreachable::NoLink { .. }) => {}
-            Err(error @ Unreachable::Stuck { .. }) => {
+            Ok(()) | Err(SendFrameError::NoLink { .. }) => {}
+            Err(error @ SendFrameError::Stalled { .. }) => {
                 tracing::debug!(peer = %self.hello.name, %error, "a reply was not sent")
             }
-            Err(error @ Unreachable::TooLarge { .. }) => {
+            Err(error @ SendFrameError::TooLarge { .. }) => {
                 tracing::warn!(peer = %self.hello.name, %error, "a reply was not sent");
-                self.give_no_reply(class, id);
+                self.send_no_reply(class, id);
             }
         }
     }
 
-    pub(crate) fn give_no_reply(&self, class: TrafficClass, id: u64) {
+    pub(crate) fn send_no_reply(&self, class: TrafficClass, id: u64) {
         // When the link is down, the requester knows.
         let _ = self.push(
             class,
             Envelope {
-                kind: Kind::NoReply,
+                kind: FrameKind::NoReply,
                 id,
                 frame: Frame::default(),
             },
         );
     }
 
-    fn push(&self, class: TrafficClass, envelope: Envelope) -> Result<(), Unreachable> {
+    fn push(&self, class: TrafficClass, envelope: Envelope) -> Result<(), SendFrameError> {
         let node = self.hello.node;
         let (bytes, limit) = (envelope.frame.wire_len(), self.limits.frame_bytes_max);
         if bytes > limit {
-            return Err(Unreachable::TooLarge { node, bytes, limit });
+            return Err(SendFrameError::TooLarge { node, bytes, limit });
         }
         match self.queues[class.index()].push(envelope, self.limits.queued_bytes_max) {
             Ok(()) => Ok(()),
-            Err(PushError::Closed) => Err(Unreachable::NoLink { node }),
+            Err(PushError::Closed) => Err(SendFrameError::NoLink { node }),
             Err(PushError::Full(queued)) => {
                 self.close(
-                    CloseCode::Stuck,
+                    CloseCode::Stalled,
                     &format!("{queued} bytes wait on class {class:?} and are not taken"),
                 );
-                Err(Unreachable::Stuck { node, queued })
+                Err(SendFrameError::Stalled { node, queued })
             }
         }
     }
@@ -355,17 +358,20 @@ impl Link {
         let Envelope { kind, id, frame } = envelope;
         let from: NodeId = self.hello.node;
         match kind {
-            Kind::Message => handler.message(from, class, frame),
-            Kind::Request => {
-                handler.request(from, class, frame, ReplyTo::over(self.clone(), class, id))
-            }
-            Kind::Reply => self.answer(id, Ok(frame)),
-            Kind::NoReply => self.answer(id, Err(RequestError::Refused)),
+            FrameKind::Message => handler.message(from, class, frame),
+            FrameKind::Request => handler.request(
+                from,
+                class,
+                frame,
+                ReplyTo::for_link(self.clone(), class, id),
+            ),
+            FrameKind::Reply => self.complete_request(id, Ok(frame)),
+            FrameKind::NoReply => self.complete_request(id, Err(RequestError::Refused)),
         }
     }
 
-    fn answer(&self, id: u64, outcome: Result<Frame, RequestError>) {
-        let requester = self.requests.lock().open.remove(&id);
+    fn complete_request(&self, id: u64, outcome: Result<Frame, RequestError>) {
+        let requester = self.requests.lock().pending.remove(&id);
         match requester {
             // The requester may have given up between.
             Some(requester) => drop(requester.send(outcome)),

@@ -2,9 +2,9 @@
 //! within the sender's call.
 
 use crate::{
-    Frame, Handler, ReplyTo, RequestError, TrafficClass, Unreachable,
-    config::Limits,
-    frame::{CLASSES, Envelope, Kind},
+    Frame, Handler, ReplyTo, RequestError, SendFrameError, TrafficClass,
+    config::TransportLimits,
+    frame::{CLASSES, Envelope, FrameKind},
     queue::{PushError, SendQueue},
 };
 use parking_lot::Mutex;
@@ -13,27 +13,27 @@ use tokio::{runtime, sync::oneshot};
 use warren_model::NodeId;
 
 pub(crate) struct Loopback {
-    own: NodeId,
-    limits: Limits,
+    node_id: NodeId,
+    limits: TransportLimits,
     queues: [SendQueue; CLASSES],
-    requests: Mutex<Requests>,
+    requests: Mutex<PendingRequests>,
 }
 
 #[derive(Default)]
-struct Requests {
+struct PendingRequests {
     last_id: u64,
-    open: BTreeMap<u64, oneshot::Sender<Result<Frame, RequestError>>>,
+    pending: BTreeMap<u64, oneshot::Sender<Result<Frame, RequestError>>>,
 }
 
 impl Loopback {
     pub(crate) fn start(
-        own: NodeId,
-        limits: Limits,
+        node_id: NodeId,
+        limits: TransportLimits,
         handler: &Arc<dyn Handler>,
         runtime: &runtime::Handle,
     ) -> Arc<Self> {
         let loopback = Arc::new(Self {
-            own,
+            node_id,
             limits,
             queues: Default::default(),
             requests: Mutex::default(),
@@ -51,26 +51,31 @@ impl Loopback {
             for Envelope { kind, id, frame } in batch {
                 queue.written(frame.wire_len());
                 match kind {
-                    Kind::Message => handler.message(self.own, class, frame),
-                    Kind::Request => {
-                        let requester = self.requests.lock().open.remove(&id);
+                    FrameKind::Message => handler.message(self.node_id, class, frame),
+                    FrameKind::Request => {
+                        let requester = self.requests.lock().pending.remove(&id);
                         if let Some(requester) = requester {
-                            handler.request(self.own, class, frame, ReplyTo::own(requester));
+                            handler.request(
+                                self.node_id,
+                                class,
+                                frame,
+                                ReplyTo::for_loopback(requester),
+                            );
                         }
                     }
                     // Replies go straight to the requester.
-                    Kind::Reply | Kind::NoReply => {}
+                    FrameKind::Reply | FrameKind::NoReply => {}
                 }
                 tokio::task::consume_budget().await;
             }
         }
     }
 
-    pub(crate) fn send(&self, class: TrafficClass, frame: Frame) -> Result<(), Unreachable> {
+    pub(crate) fn send(&self, class: TrafficClass, frame: Frame) -> Result<(), SendFrameError> {
         self.push(
             class,
             Envelope {
-                kind: Kind::Message,
+                kind: FrameKind::Message,
                 id: 0,
                 frame,
             },
@@ -87,38 +92,38 @@ impl Loopback {
             let mut requests = self.requests.lock();
             requests.last_id += 1;
             let id = requests.last_id;
-            requests.open.insert(id, requester);
+            requests.pending.insert(id, requester);
             id
         };
         if self
             .push(
                 class,
                 Envelope {
-                    kind: Kind::Request,
+                    kind: FrameKind::Request,
                     id,
                     frame,
                 },
             )
             .is_err()
         {
-            self.requests.lock().open.remove(&id);
+            self.requests.lock().pending.remove(&id);
             return Err(RequestError::Unreachable);
         }
         Ok(outcome)
     }
 
-    fn push(&self, class: TrafficClass, envelope: Envelope) -> Result<(), Unreachable> {
-        let node = self.own;
+    fn push(&self, class: TrafficClass, envelope: Envelope) -> Result<(), SendFrameError> {
+        let node = self.node_id;
         let (bytes, limit) = (envelope.frame.wire_len(), self.limits.frame_bytes_max);
         if bytes > limit {
             // As if it were for another node: what works must not depend on where a queue lives.
-            return Err(Unreachable::TooLarge { node, bytes, limit });
+            return Err(SendFrameError::TooLarge { node, bytes, limit });
         }
         self.queues[class.index()]
             .push(envelope, self.limits.queued_bytes_max)
             .map_err(|error| match error {
-                PushError::Closed => Unreachable::NoLink { node },
-                PushError::Full(queued) => Unreachable::Stuck { node, queued },
+                PushError::Closed => SendFrameError::NoLink { node },
+                PushError::Full(queued) => SendFrameError::Stalled { node, queued },
             })
     }
 
@@ -130,6 +135,6 @@ impl Loopback {
         for queue in &self.queues {
             queue.close();
         }
-        self.requests.lock().open.clear();
+        self.requests.lock().pending.clear();
     }
 }

@@ -43,7 +43,7 @@ impl TokioNetwork {
             socket.set_only_v6(false)?;
         }
         // Small buffers cost packets under load but still work.
-        for (what, set) in [
+        for (direction, result) in [
             (
                 "receive",
                 socket.set_recv_buffer_size(self.socket_buffer_bytes),
@@ -53,8 +53,8 @@ impl TokioNetwork {
                 socket.set_send_buffer_size(self.socket_buffer_bytes),
             ),
         ] {
-            if let Err(error) = set {
-                tracing::debug!(%error, "the {what} buffer of UDP {address} stays as it is");
+            if let Err(error) = result {
+                tracing::debug!(%error, "the {direction} buffer of UDP {address} stays as it is");
             }
         }
         socket.set_nonblocking(true)?;

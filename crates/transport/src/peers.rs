@@ -7,9 +7,9 @@
 
 use crate::{
     Hello, PeerAddress,
-    close::Ended,
+    close::Disconnect,
     opening::{self, Purpose},
-    transport::Inner,
+    transport::TransportState,
 };
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::{
@@ -19,9 +19,9 @@ use tokio::{
 };
 
 /// Nodes not on the list that are dialled because they knocked.
-const KNOCKERS_MAX: usize = 64;
+const UNLISTED_PEERS_MAX: usize = 64;
 /// Failures in a row after which a knocker is forgotten: it knocks again if it lives.
-const KNOCKER_FAILURES_MAX: u32 = 10;
+const UNLISTED_FAILURES_MAX: u32 = 10;
 
 #[derive(Default)]
 pub(crate) struct Peers {
@@ -38,27 +38,27 @@ struct PeerTask {
 }
 
 /// Makes the list the nodes to be linked with. Links that are up stay up.
-pub(crate) fn set(inner: &Arc<Inner>, list: Vec<PeerAddress>) {
+pub(crate) fn set(inner: &Arc<TransportState>, list: Vec<PeerAddress>) {
     let own = &inner.name;
     let mut peers = inner.peers.lock();
-    let mut wanted: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut configured: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for peer in list.into_iter().filter(|peer| peer.name != *own) {
-        wanted.entry(peer.name).or_default().push(peer.address);
+        configured.entry(peer.name).or_default().push(peer.address);
     }
     peers.tasks.retain(|name, task| {
-        let keep = !task.listed || wanted.contains_key(name);
+        let keep = !task.listed || configured.contains_key(name);
         if !keep {
             task.abort.abort();
         }
         keep
     });
-    for (name, addresses) in wanted {
+    for (name, addresses) in configured {
         start(inner, &mut peers, name, addresses, true);
     }
 }
 
 /// A node asks to be dialled.
-pub(crate) fn knocked(inner: &Arc<Inner>, peer: &Hello) {
+pub(crate) fn handle_dial_back(inner: &Arc<TransportState>, peer: &Hello) {
     inner.close_if_restarted(peer);
     let mut peers = inner.peers.lock();
     match peers.tasks.get(&peer.name) {
@@ -82,7 +82,7 @@ pub(crate) fn knocked(inner: &Arc<Inner>, peer: &Hello) {
             for name in finished {
                 peers.tasks.remove(&name);
             }
-            if peers.tasks.values().filter(|t| !t.listed).count() < KNOCKERS_MAX {
+            if peers.tasks.values().filter(|t| !t.listed).count() < UNLISTED_PEERS_MAX {
                 start(
                     inner,
                     &mut peers,
@@ -101,7 +101,7 @@ pub(crate) fn knocked(inner: &Arc<Inner>, peer: &Hello) {
 }
 
 /// Ends all tasks, for good.
-pub(crate) fn close(inner: &Inner) {
+pub(crate) fn close(inner: &TransportState) {
     let mut peers = inner.peers.lock();
     peers.closed = true;
     for task in std::mem::take(&mut peers.tasks).into_values() {
@@ -110,7 +110,7 @@ pub(crate) fn close(inner: &Inner) {
 }
 
 fn start(
-    inner: &Arc<Inner>,
+    inner: &Arc<TransportState>,
     peers: &mut Peers,
     name: String,
     addresses: Vec<String>,
@@ -126,14 +126,14 @@ fn start(
         task.abort.abort();
     }
     let wake = Arc::new(Notify::new());
-    let seeking = seek(
+    let dial_task = maintain_link(
         inner.clone(),
         name.clone(),
         addresses.clone(),
         listed,
         wake.clone(),
     );
-    let abort = inner.runtime.spawn(seeking).abort_handle();
+    let abort = inner.runtime.spawn(dial_task).abort_handle();
     peers.tasks.insert(
         name,
         PeerTask {
@@ -146,62 +146,68 @@ fn start(
 }
 
 /// Keeps a link to the peer.
-async fn seek(
-    inner: Arc<Inner>,
+async fn maintain_link(
+    inner: Arc<TransportState>,
     name: String,
     addresses: Vec<String>,
     listed: bool,
     wake: Arc<Notify>,
 ) {
-    let mut in_turn = addresses.iter().cycle().peekable();
+    let mut rotation = addresses.iter().cycle().peekable();
     let purpose = if inner.name > name {
         Purpose::Link
     } else {
-        Purpose::Knock
+        Purpose::DialBack
     };
-    let (pause_min, pause_max) = (inner.limits.redial_min, inner.limits.redial_max);
-    let mut pause = pause_min;
+    let (backoff_min, backoff_max) = (inner.limits.redial_min, inner.limits.redial_max);
+    let mut backoff = backoff_min;
     let mut failures = 0;
     loop {
         if inner.is_linked(&name) {
             let since = Instant::now();
-            inner.until_unlinked(&name).await;
-            if since.elapsed() >= pause_max {
-                pause = pause_min;
+            inner.wait_unlinked(&name).await;
+            if since.elapsed() >= backoff_max {
+                backoff = backoff_min;
             }
             failures = 0;
         }
         // A peer that is restarted gets a moment, and a knock the chance to be needless.
         tokio::select! {
             biased;
-            () = inner.until_linked(&name) => continue,
+            () = inner.wait_linked(&name) => continue,
             () = wake.notified() => {}
-            () = sleep(pause) => {}
+            () = sleep(backoff) => {}
         }
-        let Some(address) = in_turn.peek() else {
+        let Some(address) = rotation.peek() else {
             return;
         };
         match opening::dial(&inner, &name, address, purpose).await {
             Ok(()) => failures = 0,
             Err(problem) => {
                 failures += 1;
-                report(&inner, &name, address, purpose, problem);
-                in_turn.next();
-                if !listed && failures >= KNOCKER_FAILURES_MAX {
+                report_dial_failure(&inner, &name, address, purpose, problem);
+                rotation.next();
+                if !listed && failures >= UNLISTED_FAILURES_MAX {
                     return;
                 }
             }
         }
-        pause = (pause * 2).min(pause_max);
+        backoff = (backoff * 2).min(backoff_max);
     }
 }
 
-fn report(inner: &Inner, name: &str, address: &str, purpose: Purpose, problem: Ended) {
+fn report_dial_failure(
+    inner: &TransportState,
+    name: &str,
+    address: &str,
+    purpose: Purpose,
+    problem: Disconnect,
+) {
     let (problem, refused) = match problem {
-        Ended::Refused(problem) => (problem, true),
-        lost @ (Ended::Lost(_) | Ended::Heard) => (lost.text(), false),
+        Disconnect::Refused(problem) => (problem, true),
+        lost @ (Disconnect::Lost(_) | Disconnect::DialBackAccepted) => (lost.into_message(), false),
     };
-    let first = inner.first_time(&format!("to {name}"), &problem);
+    let first = inner.record_error(&format!("to {name}"), &problem);
     match (first, refused) {
         (true, true) => tracing::warn!("no link with node {name:?} at {address}: {problem}"),
         (true, false) => {
@@ -212,6 +218,6 @@ fn report(inner: &Inner, name: &str, address: &str, purpose: Purpose, problem: E
         }
     }
     if first && refused {
-        inner.handler.refused(address, problem);
+        inner.handler.dial_refused(address, problem);
     }
 }

@@ -15,32 +15,32 @@ use std::{
 use tokio::sync::oneshot;
 
 /// All places of a transport.
-pub(crate) struct Places {
+pub(crate) struct HandshakeSlots {
     max: usize,
-    taken: Mutex<Taken>,
+    taken: Mutex<OccupiedSlots>,
 }
 
 #[derive(Default)]
-struct Taken {
+struct OccupiedSlots {
     last: u64,
     /// By number, so the oldest come first.
-    places: BTreeMap<u64, Holder>,
+    slots: BTreeMap<u64, SlotOccupant>,
 }
 
-struct Holder {
+struct SlotOccupant {
     host: IpAddr,
     /// Dropped with the place.
     _alive: oneshot::Sender<()>,
 }
 
 /// One place; dropping it gives it back.
-pub(crate) struct Place {
-    places: Arc<Places>,
+pub(crate) struct HandshakeSlot {
+    slots: Arc<HandshakeSlots>,
     number: u64,
-    kept: oneshot::Receiver<()>,
+    eviction: oneshot::Receiver<()>,
 }
 
-impl Places {
+impl HandshakeSlots {
     pub(crate) fn new(max: usize) -> Arc<Self> {
         Arc::new(Self {
             max: max.max(1),
@@ -49,55 +49,55 @@ impl Places {
     }
 
     /// A place for a connection from that address.
-    pub(crate) fn take(self: &Arc<Self>, address: IpAddr) -> Place {
-        let (alive, kept) = oneshot::channel();
+    pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr) -> HandshakeSlot {
+        let (alive, eviction) = oneshot::channel();
         let mut taken = self.taken.lock();
-        if taken.places.len() >= self.max
-            && let Some(number) = taken.to_give_way()
+        if taken.slots.len() >= self.max
+            && let Some(number) = taken.eviction_candidate()
         {
-            taken.places.remove(&number);
+            taken.slots.remove(&number);
         }
         taken.last += 1;
         let number = taken.last;
-        taken.places.insert(
+        taken.slots.insert(
             number,
-            Holder {
+            SlotOccupant {
                 host: host(address),
                 _alive: alive,
             },
         );
-        Place {
-            places: self.clone(),
+        HandshakeSlot {
+            slots: self.clone(),
             number,
-            kept,
+            eviction,
         }
     }
 }
 
-impl Taken {
+impl OccupiedSlots {
     /// The oldest place of the host that has most; of two with as many, the one who has had one for
     /// longer.
-    fn to_give_way(&self) -> Option<u64> {
+    fn eviction_candidate(&self) -> Option<u64> {
         let mut hosts: BTreeMap<IpAddr, (usize, Reverse<u64>)> = BTreeMap::new();
-        for (number, holder) in &self.places {
-            let of_host = hosts.entry(holder.host).or_insert((0, Reverse(*number)));
+        for (number, occupant) in &self.slots {
+            let of_host = hosts.entry(occupant.host).or_insert((0, Reverse(*number)));
             of_host.0 += 1;
         }
         hosts.into_values().max().map(|(_, Reverse(oldest))| oldest)
     }
 }
 
-impl Place {
+impl HandshakeSlot {
     /// Returns when the place has been given to somebody else.
-    pub(crate) async fn lost(&mut self) {
+    pub(crate) async fn evicted(&mut self) {
         // Nothing is ever sent: the sender is dropped.
-        let _ = (&mut self.kept).await;
+        let _ = (&mut self.eviction).await;
     }
 }
 
-impl Drop for Place {
+impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        self.places.taken.lock().places.remove(&self.number);
+        self.slots.taken.lock().slots.remove(&self.number);
     }
 }
 
@@ -115,13 +115,13 @@ mod tests {
     use super::*;
 
     /// Which of these have lost their places.
-    fn lost(places: &mut [Place]) -> Vec<usize> {
-        let gone = |place: &mut Place| {
+    fn evicted(slots: &mut [HandshakeSlot]) -> Vec<usize> {
+        let is_evicted = |slot: &mut HandshakeSlot| {
             let closed = Err(oneshot::error::TryRecvError::Closed);
-            place.kept.try_recv() == closed
+            slot.eviction.try_recv() == closed
         };
-        let each = places.iter_mut().enumerate();
-        each.filter_map(|(i, place)| gone(place).then_some(i))
+        let each = slots.iter_mut().enumerate();
+        each.filter_map(|(i, slot)| is_evicted(slot).then_some(i))
             .collect()
     }
 
@@ -130,36 +130,36 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_most_gives_way_and_its_oldest_first() {
-        let places = Places::new(4);
+    fn host_with_most_slots_loses_its_oldest() {
+        let slots = HandshakeSlots::new(4);
         let hosts = ["10.0.0.1", "10.0.0.2", "10.0.0.2", "10.0.0.1"];
-        let mut taken: Vec<Place> = hosts.map(|a| places.take(address(a))).into();
-        assert!(lost(&mut taken).is_empty());
-        taken.push(places.take(address("10.0.0.3")));
+        let mut taken: Vec<HandshakeSlot> = hosts.map(|a| slots.acquire(address(a))).into();
+        assert!(evicted(&mut taken).is_empty());
+        taken.push(slots.acquire(address("10.0.0.3")));
         assert_eq!(
-            lost(&mut taken),
+            evicted(&mut taken),
             [0],
             "as many each: the one that came first"
         );
-        taken.push(places.take(address("10.0.0.1")));
-        assert_eq!(lost(&mut taken), [0, 1]);
-        taken.push(places.take(address("10.0.0.1")));
-        assert_eq!(lost(&mut taken), [0, 1, 3], "its own");
+        taken.push(slots.acquire(address("10.0.0.1")));
+        assert_eq!(evicted(&mut taken), [0, 1]);
+        taken.push(slots.acquire(address("10.0.0.1")));
+        assert_eq!(evicted(&mut taken), [0, 1, 3], "its own");
     }
 
     #[test]
-    fn what_is_given_back_is_free() {
-        let places = Places::new(2);
-        let mut first = [places.take(address("10.0.0.1"))];
+    fn dropped_slot_is_released() {
+        let slots = HandshakeSlots::new(2);
+        let mut first = [slots.acquire(address("10.0.0.1"))];
         for _ in 0..5 {
-            drop(places.take(address("10.0.0.2")));
+            drop(slots.acquire(address("10.0.0.2")));
         }
-        assert!(lost(&mut first).is_empty());
-        assert_eq!(places.taken.lock().places.len(), 1);
+        assert!(evicted(&mut first).is_empty());
+        assert_eq!(slots.taken.lock().slots.len(), 1);
     }
 
     #[test]
-    fn a_network_of_ipv6_is_one_host() {
+    fn ipv6_subnet_counts_as_one_host() {
         assert_eq!(
             host(address("2001:db8:1:2:3::4")),
             address("2001:db8:1:2::")

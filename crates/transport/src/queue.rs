@@ -20,14 +20,14 @@ pub(crate) enum PushError {
 
 #[derive(Default)]
 pub(crate) struct SendQueue {
-    waiting: Mutex<Waiting>,
+    state: Mutex<QueueState>,
     /// Bytes queued and not yet taken over by QUIC, those that the writer holds included.
     bytes: AtomicUsize,
     filled: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct QueueState {
     envelopes: VecDeque<Envelope>,
     closed: bool,
 }
@@ -37,8 +37,8 @@ impl SendQueue {
     pub(crate) fn push(&self, envelope: Envelope, bytes_max: usize) -> Result<(), PushError> {
         let len = envelope.frame.wire_len();
         {
-            let mut waiting = self.waiting.lock();
-            if waiting.closed {
+            let mut state = self.state.lock();
+            if state.closed {
                 return Err(PushError::Closed);
             }
             let queued = self.bytes.load(Ordering::Relaxed);
@@ -46,7 +46,7 @@ impl SendQueue {
                 return Err(PushError::Full(queued));
             }
             self.bytes.fetch_add(len, Ordering::Relaxed);
-            waiting.envelopes.push_back(envelope);
+            state.envelopes.push_back(envelope);
         }
         self.filled.notify_one();
         Ok(())
@@ -56,12 +56,12 @@ impl SendQueue {
     pub(crate) async fn take(&self) -> Option<VecDeque<Envelope>> {
         loop {
             {
-                let mut waiting = self.waiting.lock();
-                if waiting.closed {
+                let mut state = self.state.lock();
+                if state.closed {
                     return None;
                 }
-                if !waiting.envelopes.is_empty() {
-                    return Some(std::mem::take(&mut waiting.envelopes));
+                if !state.envelopes.is_empty() {
+                    return Some(std::mem::take(&mut state.envelopes));
                 }
             }
             self.filled.notified().await;
@@ -80,9 +80,9 @@ impl SendQueue {
     /// Drops what waits and takes nothing more.
     pub(crate) fn close(&self) {
         let dropped = {
-            let mut waiting = self.waiting.lock();
-            waiting.closed = true;
-            std::mem::take(&mut waiting.envelopes)
+            let mut state = self.state.lock();
+            state.closed = true;
+            std::mem::take(&mut state.envelopes)
         };
         drop(dropped);
         self.filled.notify_one();
@@ -92,18 +92,18 @@ impl SendQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Frame, frame::Kind};
+    use crate::{Frame, frame::FrameKind};
 
     fn envelope(len: usize) -> Envelope {
         Envelope {
-            kind: Kind::Message,
+            kind: FrameKind::Message,
             id: 0,
-            frame: Frame::of_head(vec![0; len]),
+            frame: Frame::from_head(vec![0; len]),
         }
     }
 
     #[tokio::test]
-    async fn a_full_queue_takes_nothing_until_bytes_are_written() {
+    async fn full_queue_rejects_frames_until_bytes_are_written() {
         let queue = SendQueue::default();
         queue.push(envelope(1_000), 100).unwrap();
         let queued = queue.bytes();

@@ -46,7 +46,7 @@ impl HmacKey for ResetKey {
         let expected = blake3::keyed_hash(&self.0, data);
         // Comparing a `Hash` takes constant time.
         match blake3::Hash::from_slice(signature) {
-            Ok(given) if given == expected => Ok(()),
+            Ok(actual) if actual == expected => Ok(()),
             Ok(_) | Err(_) => Err(CryptoError),
         }
     }
@@ -64,12 +64,12 @@ const ID_LEN: usize = 8;
 impl ConnectionIds {
     pub(crate) fn new(tls: &Tls, hello: &Hello, rng_seed: Option<[u8; 32]>) -> Self {
         let key = blake3::derive_key("warren transport: connection ids", &tls.secret);
-        let mut of_this_start = blake3::Hasher::new_keyed(&key);
-        of_this_start.update(&hello.node.0.to_le_bytes());
-        of_this_start.update(&hello.incarnation.0.to_le_bytes());
-        of_this_start.update(&rng_seed.unwrap_or_default());
+        let mut hasher = blake3::Hasher::new_keyed(&key);
+        hasher.update(&hello.node.0.to_le_bytes());
+        hasher.update(&hello.incarnation.0.to_le_bytes());
+        hasher.update(&rng_seed.unwrap_or_default());
         Self {
-            key: *of_this_start.finalize().as_bytes(),
+            key: *hasher.finalize().as_bytes(),
             next: 0,
         }
     }

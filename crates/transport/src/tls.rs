@@ -9,7 +9,7 @@
 //! Earlier releases did not look for the node's name. [`Tls::with_any_name`] does not either, for
 //! the time in which certificates that lack it are replaced.
 
-use crate::holder::Holder;
+use crate::holder::CertificateIdentity;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{
     RootCertStore,
@@ -31,7 +31,7 @@ const ALPN: &[u8] = b"warren/1";
 pub struct Tls {
     pub(crate) server: Arc<QuicServerConfig>,
     pub(crate) client: Arc<QuicClientConfig>,
-    own: Holder,
+    identity: CertificateIdentity,
     any_name: bool,
     authorities: Vec<String>,
     /// Known to this node alone and the same at each start; what must survive a restart without being stored is derived from it.
@@ -124,15 +124,15 @@ impl Tls {
     fn build(certificate: &Pem, key: &Pem, ca: &Pem) -> Result<Tls, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let chain = certificate.certificates("a node's certificate, with its intermediates")?;
-        let private =
-            PrivateKeyDer::from_pem_slice(&key.bytes).map_err(|e| key.wrong("a private key", e))?;
+        let private = PrivateKeyDer::from_pem_slice(&key.bytes)
+            .map_err(|e| key.content_error("a private key", e))?;
         let secret = blake3::derive_key("warren transport: node secret", private.secret_der());
         let (mut roots, mut authorities) = (RootCertStore::empty(), Vec::new());
         for authority in ca.certificates("the cluster CA's certificates")? {
             authorities.push(fingerprint(&authority));
             roots
                 .add(authority)
-                .map_err(|e| ca.wrong("the cluster CA's certificates", e))?;
+                .map_err(|e| ca.content_error("the cluster CA's certificates", e))?;
         }
         let roots = Arc::new(roots);
         let unacceptable = |problem: String| TlsError::Unacceptable {
@@ -155,9 +155,10 @@ impl Tls {
                     certificate: certificate.file.clone(),
                 });
             }
-            Err(e) => return Err(key.wrong("the certificate's private key", e)),
+            Err(e) => return Err(key.content_error("the certificate's private key", e)),
         }
-        let own = check_own(&chain, &*verify_server, &*verify_client).map_err(unacceptable)?;
+        let identity = verify_own_certificate(&chain, &*verify_server, &*verify_client)
+            .map_err(unacceptable)?;
         let server = server_config(&provider, verify_client, chain.clone(), private.clone_key())
             .map_err(|e| unacceptable(e.to_string()))?;
         let client = client_config(&provider, verify_server, chain, private)
@@ -165,7 +166,7 @@ impl Tls {
         Ok(Tls {
             server: Arc::new(server),
             client: Arc::new(client),
-            own,
+            identity,
             any_name: false,
             authorities,
             secret,
@@ -179,8 +180,8 @@ impl Tls {
     }
 
     /// Whether the certificate carries a node's name.
-    pub fn is_for(&self, name: &str) -> bool {
-        self.own.is_called(name)
+    pub fn has_name(&self, name: &str) -> bool {
+        self.identity.has_name(name)
     }
 
     /// Lets whoever has a node's certificate go by any name: while certificates that lack the
@@ -193,11 +194,11 @@ impl Tls {
 
     /// Whether the node of this name asks others for certificates that carry their names. The log
     /// has what is wrong with its own, or with that.
-    pub(crate) fn asks_for_names(&self, own_name: &str) -> bool {
-        if !self.own.is_called(own_name) {
+    pub(crate) fn checks_peer_names(&self, own_name: &str) -> bool {
+        if !self.identity.has_name(own_name) {
             tracing::warn!(
                 "other nodes refuse this one unless tls.check_names is false there: its certificate lacks its name {own_name:?}, and carries {}",
-                self.own.names()
+                self.identity.display_names()
             );
         }
         if self.any_name {
@@ -216,11 +217,11 @@ fn fingerprint(certificate: &[u8]) -> String {
 }
 
 /// Checks this node's certificate as peers will, whatever the node is called.
-fn check_own(
+fn verify_own_certificate(
     chain: &[CertificateDer<'_>],
     server: &dyn ServerCertVerifier,
     client: &dyn ClientCertVerifier,
-) -> Result<Holder, String> {
+) -> Result<CertificateIdentity, String> {
     let (own, intermediates) = chain.split_first().ok_or("there is none")?;
     let name = ServerName::try_from(SERVER_NAME).map_err(|e| e.to_string())?;
     server
@@ -229,7 +230,7 @@ fn check_own(
     client
         .verify_client_cert(own, intermediates, UnixTime::now())
         .map_err(|e| e.to_string())?;
-    Holder::read(own)
+    CertificateIdentity::from_der(own)
 }
 
 fn server_config(
@@ -276,14 +277,14 @@ impl Pem {
     ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let all: Vec<_> = CertificateDer::pem_slice_iter(&self.bytes)
             .collect::<Result<_, _>>()
-            .map_err(|e| self.wrong(expected, e))?;
+            .map_err(|e| self.content_error(expected, e))?;
         if all.is_empty() {
-            return Err(self.wrong(expected, "there is no certificate in it"));
+            return Err(self.content_error(expected, "there is no certificate in it"));
         }
         Ok(all)
     }
 
-    fn wrong(&self, expected: &'static str, problem: impl fmt::Display) -> TlsError {
+    fn content_error(&self, expected: &'static str, problem: impl fmt::Display) -> TlsError {
         TlsError::Content {
             file: self.file.clone(),
             expected,

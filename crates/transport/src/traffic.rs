@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Frames and their bytes, as they are on the class's stream.
 #[derive(Copy, Clone, Eq, PartialEq, Default, Debug)]
-pub struct Volume {
+pub struct TrafficVolume {
     /// Frames.
     pub frames: u64,
     /// Bytes.
@@ -21,9 +21,9 @@ pub struct ClassTraffic {
     /// The class.
     pub class: TrafficClass,
     /// Written to the peer.
-    pub sent: Volume,
+    pub sent: TrafficVolume,
     /// Read from the peer.
-    pub received: Volume,
+    pub received: TrafficVolume,
 }
 
 #[derive(Default)]
@@ -38,8 +38,8 @@ impl Counter {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    fn read(&self) -> Volume {
-        Volume {
+    fn read(&self) -> TrafficVolume {
+        TrafficVolume {
             frames: self.frames.load(Ordering::Relaxed),
             bytes: self.bytes.load(Ordering::Relaxed),
         }

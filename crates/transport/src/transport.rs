@@ -1,9 +1,9 @@
 //! The transport itself: the endpoint, the links that are up, and what its user calls.
 
 use crate::{
-    Config, Frame, Handler, Hello, Limits, LinkId, LinkInfo, Network, PeerAddress, RequestError,
-    StartError, TrafficClass, Unreachable,
-    close::{CloseCode, Ended},
+    Config, Frame, Handler, Hello, LinkId, LinkInfo, Network, PeerAddress, RequestError,
+    SendFrameError, StartError, TrafficClass, TransportLimits,
+    close::{CloseCode, Disconnect},
     link::{Link, Streams},
     loopback::Loopback,
     opening,
@@ -37,7 +37,7 @@ use warren_model::NodeId;
 /// A node's links to the others. Clones are handles of one transport, which lives until [`Transport::shutdown`].
 #[derive(Clone)]
 pub struct Transport {
-    inner: Arc<Inner>,
+    inner: Arc<TransportState>,
 }
 
 impl fmt::Debug for Transport {
@@ -47,20 +47,20 @@ impl fmt::Debug for Transport {
 }
 
 /// Remembered problems; more are forgotten all at once, which only repeats a warning.
-const PROBLEMS_MAX: usize = 1_024;
+const REPORTED_ERRORS_MAX: usize = 1_024;
 const SHUTTING_DOWN: &str = "the node shuts down";
 /// Time that goodbyes are given to leave at shutdown.
-const GOODBYE_TIME: Duration = Duration::from_millis(300);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The state that all tasks of a transport share.
-pub(crate) struct Inner {
-    pub own: NodeId,
+pub(crate) struct TransportState {
+    pub node_id: NodeId,
     pub name: String,
     pub local: SocketAddr,
-    pub limits: Limits,
+    pub limits: TransportLimits,
     /// Whether a peer's certificate must carry the peer's name.
     pub names_checked: bool,
-    pub handshake_time: Duration,
+    pub handshake_timeout: Duration,
     pub handler: Arc<dyn Handler>,
     pub network: Arc<dyn Network>,
     pub endpoint: Endpoint,
@@ -71,10 +71,10 @@ pub(crate) struct Inner {
     /// Counts changes of `links`.
     changes: watch::Sender<u64>,
     /// Held while a link is put in place, so that an older one of the same peer is gone before; true once shut down.
-    placing: tokio::sync::Mutex<bool>,
+    install_lock: tokio::sync::Mutex<bool>,
     last_link: AtomicU64,
     /// The last problem reported of each peer: what is told again is told quietly.
-    problems: Mutex<BTreeMap<String, String>>,
+    reported_errors: Mutex<BTreeMap<String, String>>,
     loopback: Arc<Loopback>,
 }
 
@@ -116,13 +116,13 @@ impl Transport {
         .map_err(bind)?;
         endpoint.set_default_client_config(client);
         let runtime = runtime::Handle::current();
-        let inner = Arc::new(Inner {
-            own: config.hello.node,
+        let inner = Arc::new(TransportState {
+            node_id: config.hello.node,
             name: config.hello.name.clone(),
             local: endpoint.local_addr().map_err(bind)?,
             limits: config.limits,
-            names_checked: config.tls.asks_for_names(&config.hello.name),
-            handshake_time: opening::handshake_time(config.idle_timeout),
+            names_checked: config.tls.checks_peer_names(&config.hello.name),
+            handshake_timeout: opening::handshake_timeout(config.idle_timeout),
             loopback: Loopback::start(config.hello.node, config.limits, &handler, &runtime),
             handler,
             network,
@@ -132,11 +132,11 @@ impl Transport {
             hello: Mutex::new(config.hello),
             links: RwLock::default(),
             changes: watch::Sender::new(0),
-            placing: tokio::sync::Mutex::new(false),
+            install_lock: tokio::sync::Mutex::new(false),
             last_link: AtomicU64::new(0),
-            problems: Mutex::default(),
+            reported_errors: Mutex::default(),
         });
-        inner.runtime.spawn(opening::accept_all(inner.clone()));
+        inner.runtime.spawn(opening::accept_loop(inner.clone()));
         peers::set(&inner, config.peers);
         Ok(Transport { inner })
     }
@@ -161,13 +161,18 @@ impl Transport {
     /// Queues a one-way message and returns at once. Frames queued for one node and class arrive in
     /// this order, or their link goes down. A node's messages to itself go to its own handler, in
     /// order too.
-    pub fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) -> Result<(), Unreachable> {
-        if to == self.inner.own {
+    pub fn send(
+        &self,
+        to: NodeId,
+        class: TrafficClass,
+        frame: Frame,
+    ) -> Result<(), SendFrameError> {
+        if to == self.inner.node_id {
             return self.inner.loopback.send(class, frame);
         }
         match self.inner.link(to) {
             Some(link) => link.send(class, frame),
-            None => Err(Unreachable::NoLink { node: to }),
+            None => Err(SendFrameError::NoLink { node: to }),
         }
     }
 
@@ -178,20 +183,20 @@ impl Transport {
         to: NodeId,
         class: TrafficClass,
         frame: Frame,
-        deadline: Duration,
+        request_timeout: Duration,
     ) -> Result<Frame, RequestError> {
-        let until = Instant::now() + deadline;
-        if to == self.inner.own {
+        let expires_at = Instant::now() + request_timeout;
+        if to == self.inner.node_id {
             let outcome = self.inner.loopback.request(class, frame)?;
-            return match timeout_at(until, outcome).await {
+            return match timeout_at(expires_at, outcome).await {
                 Ok(outcome) => outcome.unwrap_or(Err(RequestError::LinkLost)),
                 Err(_) => Err(RequestError::TimedOut),
             };
         }
         let link = self.inner.link(to).ok_or(RequestError::Unreachable)?;
         let (id, outcome) = link.request(class, frame)?;
-        let _forget = Forget { link: &link, id };
-        match timeout_at(until, outcome).await {
+        let _guard = RequestGuard { link: &link, id };
+        match timeout_at(expires_at, outcome).await {
             Ok(outcome) => outcome.unwrap_or(Err(RequestError::LinkLost)),
             Err(_) => Err(RequestError::TimedOut),
         }
@@ -209,7 +214,7 @@ impl Transport {
     }
 
     /// How many datagrams came from that node over its link; none without a link. While the node lives, its heartbeats make this grow.
-    pub fn heard(&self, from: NodeId) -> Option<u64> {
+    pub fn datagrams_received(&self, from: NodeId) -> Option<u64> {
         let link = self.inner.link(from)?;
         Some(link.connection.stats().udp_rx.datagrams)
     }
@@ -217,7 +222,7 @@ impl Transport {
     /// Bytes that wait to be written to that node on that stream: grows when the node takes in less
     /// than it is sent.
     pub fn queued_bytes(&self, to: NodeId, class: TrafficClass) -> usize {
-        if to == self.inner.own {
+        if to == self.inner.node_id {
             return self.inner.loopback.queued_bytes(class);
         }
         self.inner
@@ -228,14 +233,14 @@ impl Transport {
     /// Takes the link to that node down, if there is one; it comes up again while the node is a peer and both admit each other.
     pub fn close_link(&self, to: NodeId, reason: &str) {
         if let Some(link) = self.inner.link(to) {
-            link.close(CloseCode::Unwanted, reason);
+            link.close(CloseCode::Requested, reason);
         }
     }
 
     /// Takes all links down with a word to the peers, and frees the socket. The handler has heard `link_down` of all links when this returns.
     pub async fn shutdown(&self) {
         let inner = &self.inner;
-        *inner.placing.lock().await = true;
+        *inner.install_lock.lock().await = true;
         peers::close(inner);
         for link in inner.links.read().values() {
             link.close(CloseCode::Shutdown, SHUTTING_DOWN);
@@ -248,23 +253,23 @@ impl Transport {
             .endpoint
             .close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
         // Peers that do not answer the goodbye are not waited for.
-        let _ = timeout(GOODBYE_TIME, inner.endpoint.wait_idle()).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, inner.endpoint.wait_idle()).await;
     }
 }
 
 /// Gives a request up however its waiting ends.
-struct Forget<'a> {
+struct RequestGuard<'a> {
     link: &'a Link,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
-        self.link.forget(self.id);
+        self.link.cancel_request(self.id);
     }
 }
 
-impl Inner {
+impl TransportState {
     pub(crate) fn hello(&self) -> Hello {
         self.hello.lock().clone()
     }
@@ -279,7 +284,7 @@ impl Inner {
     }
 
     /// Why a peer cannot be linked beside the links that are up.
-    pub(crate) fn clash(&self, peer: &Hello) -> Result<(), String> {
+    pub(crate) fn check_conflicts(&self, peer: &Hello) -> Result<(), String> {
         for link in self.links.read().values().filter(|l| !l.is_closing()) {
             let up = &link.hello;
             if up.name == peer.name && up.node != peer.node {
@@ -309,15 +314,15 @@ impl Inner {
         self: &Arc<Self>,
         connection: Connection,
         hello: Hello,
-        classes: Streams,
+        streams: Streams,
         dialled: bool,
-    ) -> Result<(), Ended> {
-        let shut_down = self.placing.lock().await;
+    ) -> Result<(), Disconnect> {
+        let shut_down = self.install_lock.lock().await;
         if *shut_down {
             connection.close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
-            return Err(Ended::Lost(SHUTTING_DOWN.into()));
+            return Err(Disconnect::Lost(SHUTTING_DOWN.into()));
         }
-        self.clash(&hello)
+        self.check_conflicts(&hello)
             .map_err(|problem| opening::refuse(&connection, problem))?;
         let older = self.links.read().get(&hello.node).cloned();
         if let Some(older) = older {
@@ -332,7 +337,7 @@ impl Inner {
         let link = Arc::new(Link::new(id, hello, connection, dialled, self.limits));
         self.links.write().insert(link.hello.node, link.clone());
         self.changes.send_modify(|n| *n += 1);
-        self.forget_problems(&link.hello.name);
+        self.clear_errors(&link.hello.name);
         let Hello {
             name,
             node,
@@ -345,13 +350,13 @@ impl Inner {
             link.connection.remote_address()
         );
         self.handler.link_up(&link.hello, id);
-        self.runtime.spawn(self.clone().serve(link, classes));
+        self.runtime.spawn(self.clone().serve(link, streams));
         Ok(())
     }
 
     /// Serves a link until its end, then takes it off the list.
-    async fn serve(self: Arc<Self>, link: Arc<Link>, classes: Streams) {
-        let reason = link.run(classes, self.handler.clone()).await;
+    async fn serve(self: Arc<Self>, link: Arc<Link>, streams: Streams) {
+        let reason = link.run(streams, self.handler.clone()).await;
         tracing::info!(
             "link with node {:?} is down: {}, {reason}",
             link.hello.name,
@@ -375,7 +380,7 @@ impl Inner {
         self.links.read().values().any(|l| l.hello.name == name)
     }
 
-    pub(crate) async fn until_linked(&self, name: &str) {
+    pub(crate) async fn wait_linked(&self, name: &str) {
         // The sender lives in `self`.
         let _ = self
             .changes
@@ -384,7 +389,7 @@ impl Inner {
             .await;
     }
 
-    pub(crate) async fn until_unlinked(&self, name: &str) {
+    pub(crate) async fn wait_unlinked(&self, name: &str) {
         // The sender lives in `self`.
         let _ = self
             .changes
@@ -394,23 +399,23 @@ impl Inner {
     }
 
     /// Whether this problem of this peer is new since the last link with it.
-    pub(crate) fn first_time(&self, whose: &str, problem: &str) -> bool {
-        let mut problems = self.problems.lock();
-        if problems.get(whose).is_some_and(|known| known == problem) {
+    pub(crate) fn record_error(&self, peer_key: &str, problem: &str) -> bool {
+        let mut problems = self.reported_errors.lock();
+        if problems.get(peer_key).is_some_and(|last| last == problem) {
             return false;
         }
-        if problems.len() >= PROBLEMS_MAX {
+        if problems.len() >= REPORTED_ERRORS_MAX {
             problems.clear();
         }
-        problems.insert(whose.to_owned(), problem.to_owned());
+        problems.insert(peer_key.to_owned(), problem.to_owned());
         true
     }
 
-    fn forget_problems(&self, name: &str) {
+    fn clear_errors(&self, name: &str) {
         let (to, from) = (format!("to {name}"), format!("from node {name:?} "));
-        self.problems
+        self.reported_errors
             .lock()
-            .retain(|whose, _| *whose != to && !whose.starts_with(&from));
+            .retain(|peer_key, _| *peer_key != to && !peer_key.starts_with(&from));
     }
 }
 

@@ -3,15 +3,15 @@
 
 mod common;
 
-use common::{Ca, Log, Node, Told, config, pair, text, until};
+use common::{Ca, HandlerEvent, Node, RecordingHandler, config, pair, text, until};
 use std::{net::UdpSocket, sync::Arc, time::Duration};
 use tokio::time::Instant;
 use warren_transport::{
-    Config, Incarnation, NodeId, PeerAddress, RequestError, Tls, TokioNetwork, TrafficClass,
-    Transport, Unreachable,
+    Config, Incarnation, NodeId, PeerAddress, RequestError, SendFrameError, Tls, TokioNetwork,
+    TrafficClass, Transport,
 };
 
-const LONG: Duration = Duration::from_secs(20);
+const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node with a runtime of its own that can be killed: it says nothing more then.
 struct Killable {
@@ -40,14 +40,17 @@ impl Killable {
 }
 
 #[tokio::test]
-async fn a_shutdown_is_seen_at_once_and_fails_open_requests() {
+async fn shutdown_notifies_peer_and_fails_pending_requests() {
     let (a, b) = pair().await;
     let began = Instant::now();
     let (outcome, ()) = tokio::join!(
         a.transport
-            .request(b.id, TrafficClass::Control, text("keep"), LONG),
+            .request(b.id, TrafficClass::Control, text("keep"), LONG_TIMEOUT),
         async {
-            until("the request is there", || b.log.kept.lock().len() == 1).await;
+            until("the request is there", || {
+                b.log.pending_replies.lock().len() == 1
+            })
+            .await;
             b.transport.shutdown().await;
         }
     );
@@ -61,12 +64,12 @@ async fn a_shutdown_is_seen_at_once_and_fails_open_requests() {
     until("a is told", || a.log.downs() == 1).await;
     assert_eq!(
         a.transport.send(b.id, TrafficClass::Control, text("x")),
-        Err(Unreachable::NoLink { node: b.id })
+        Err(SendFrameError::NoLink { node: b.id })
     );
 }
 
 #[tokio::test]
-async fn a_killed_peer_is_noticed_by_silence() {
+async fn killed_peer_is_detected_by_idle_timeout() {
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
     let b = Killable::start(config(ca.tls("b"), "b", 2, vec![a.peer()])).await;
@@ -79,7 +82,7 @@ async fn a_killed_peer_is_noticed_by_silence() {
     b.kill();
     assert_eq!(
         a.transport
-            .request(to, TrafficClass::Control, text("keep"), LONG)
+            .request(to, TrafficClass::Control, text("keep"), LONG_TIMEOUT)
             .await,
         Err(RequestError::LinkLost)
     );
@@ -91,16 +94,16 @@ async fn a_killed_peer_is_noticed_by_silence() {
 }
 
 #[tokio::test]
-async fn a_restarted_peer_is_linked_again_well_before_the_idle_timeout() {
+async fn restarted_peer_reconnects_before_idle_timeout() {
     let ca = Ca::new();
     let (certificate, key) = ca.issue("a");
     let tls =
         || Tls::from_pem(certificate.as_bytes(), key.as_bytes(), ca.pem().as_bytes()).unwrap();
     let a = Killable::start(config(tls(), "a", 1, vec![])).await;
     let address = a.node.transport.local_address();
-    let mut of_b = config(ca.tls("b"), "b", 2, vec![a.node.peer()]);
-    of_b.idle_timeout = LONG;
-    let b = Node::start(of_b).await;
+    let mut config_b = config(ca.tls("b"), "b", 2, vec![a.node.peer()]);
+    config_b.idle_timeout = LONG_TIMEOUT;
+    let b = Node::start(config_b).await;
     until("both are linked", || {
         b.is_linked(&a.node) && a.node.is_linked(&b)
     })
@@ -110,9 +113,9 @@ async fn a_restarted_peer_is_linked_again_well_before_the_idle_timeout() {
     let mut again = config(tls(), "a", 1, vec![]);
     again.bind = address;
     again.hello.incarnation = Incarnation(2);
-    let patience = Instant::now() + LONG / 2;
+    let deadline = Instant::now() + LONG_TIMEOUT / 2;
     let (log, transport) = loop {
-        let log = Arc::new(Log::default());
+        let log = Arc::new(RecordingHandler::default());
         match Transport::start(
             again.clone(),
             Arc::new(TokioNetwork::default()),
@@ -122,21 +125,25 @@ async fn a_restarted_peer_is_linked_again_well_before_the_idle_timeout() {
         {
             Ok(transport) => break (log, transport),
             // The killed node's socket is closed by its runtime's thread.
-            Err(error) => assert!(Instant::now() < patience, "{error}"),
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
     until("the link is back", || log.ups() == 1 && b.log.ups() == 2).await;
-    assert!(began.elapsed() < LONG / 2, "it took {:?}", began.elapsed());
-    let told = b.log.told.lock().clone();
     assert!(
-        matches!(&told[..], [Told::Up(_, first), Told::Down(_, down), Told::Up(_, second)] if first == down && first != second),
-        "{told:?}"
+        began.elapsed() < LONG_TIMEOUT / 2,
+        "it took {:?}",
+        began.elapsed()
+    );
+    let events = b.log.events.lock().clone();
+    assert!(
+        matches!(&events[..], [HandlerEvent::Up(_, first), HandlerEvent::Down(_, down), HandlerEvent::Up(_, second)] if first == down && first != second),
+        "{events:?}"
     );
     assert_eq!(b.transport.links()[0].hello.incarnation, Incarnation(2));
     assert_eq!(
         b.transport
-            .request(NodeId(1), TrafficClass::Raft, text("echo"), LONG)
+            .request(NodeId(1), TrafficClass::Raft, text("echo"), LONG_TIMEOUT)
             .await,
         Ok(text("echo"))
     );
@@ -144,13 +151,13 @@ async fn a_restarted_peer_is_linked_again_well_before_the_idle_timeout() {
 }
 
 #[tokio::test]
-async fn a_restarted_dialler_replaces_its_old_link() {
+async fn restarted_dialler_replaces_old_link() {
     let ca = Ca::new();
-    let mut of_a = config(ca.tls("a"), "a", 1, vec![]);
-    of_a.idle_timeout = LONG;
-    let a = Node::start(of_a).await;
+    let mut config_a = config(ca.tls("a"), "a", 1, vec![]);
+    config_a.idle_timeout = LONG_TIMEOUT;
+    let a = Node::start(config_a).await;
     let mut first = config(ca.tls("b"), "b", 2, vec![a.peer()]);
-    first.idle_timeout = LONG;
+    first.idle_timeout = LONG_TIMEOUT;
     let b = Killable::start(first).await;
     until("both are linked", || {
         a.is_linked(&b.node) && b.node.is_linked(&a)
@@ -164,10 +171,10 @@ async fn a_restarted_dialler_replaces_its_old_link() {
         a.log.ups() == 2 && b.log.ups() == 1
     })
     .await;
-    let told = a.log.told.lock().clone();
+    let events = a.log.events.lock().clone();
     assert!(
-        matches!(&told[..], [Told::Up(_, first), Told::Down(_, down), Told::Up(_, second)] if first == down && first != second),
-        "{told:?}"
+        matches!(&events[..], [HandlerEvent::Up(_, first), HandlerEvent::Down(_, down), HandlerEvent::Up(_, second)] if first == down && first != second),
+        "{events:?}"
     );
     // The earlier start is not let in any more.
     let earlier = Node::start(config(ca.tls("b"), "b", 2, vec![a.peer()])).await;
@@ -181,7 +188,7 @@ async fn a_restarted_dialler_replaces_its_old_link() {
 }
 
 #[tokio::test]
-async fn a_closed_link_comes_up_again() {
+async fn closed_link_is_reopened() {
     let (a, b) = pair().await;
     for (n, closer) in [&a, &b].into_iter().enumerate() {
         let other = if n == 0 { b.id } else { a.id };
@@ -208,7 +215,7 @@ async fn a_closed_link_comes_up_again() {
 /// As after a move of all nodes: what they know of each other is no longer true, what they are
 /// configured with is.
 #[tokio::test]
-async fn a_node_is_looked_for_at_each_of_its_addresses() {
+async fn peer_is_dialled_at_each_address() {
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
     let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -221,7 +228,7 @@ async fn a_node_is_looked_for_at_each_of_its_addresses() {
 }
 
 #[tokio::test]
-async fn a_foreign_ca_is_refused_on_both_sides() {
+async fn foreign_ca_is_refused_on_both_sides() {
     let (ours, theirs) = (Ca::new(), Ca::new());
     let a = Node::start(config(ours.tls("a"), "a", 1, vec![])).await;
     let b = Node::start(config(theirs.tls("b"), "b", 2, vec![a.peer()])).await;
@@ -247,7 +254,7 @@ async fn a_foreign_ca_is_refused_on_both_sides() {
 }
 
 #[tokio::test]
-async fn two_nodes_of_one_name_are_refused() {
+async fn duplicate_node_name_is_refused() {
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
     let b = Node::start(config(ca.tls("b"), "b", 2, vec![a.peer()])).await;
@@ -283,20 +290,20 @@ async fn two_nodes_of_one_name_are_refused() {
 }
 
 #[tokio::test]
-async fn a_copied_data_folder_another_cluster_and_another_version_are_refused() {
+async fn copied_data_dir_other_cluster_or_other_version_is_refused() {
     let ca = Ca::new();
-    let mut of_a = config(ca.tls("a"), "a", 1, vec![]);
-    of_a.hello.cluster = Some(7);
-    let a = Node::start(of_a).await;
-    let refused = async |change: &dyn Fn(&mut Config), says: &[&str]| {
+    let mut config_a = config(ca.tls("a"), "a", 1, vec![]);
+    config_a.hello.cluster = Some(7);
+    let a = Node::start(config_a).await;
+    let refused = async |change: &dyn Fn(&mut Config), fragments: &[&str]| {
         let mut c = config(ca.tls("b"), "b", 2, vec![a.peer()]);
         change(&mut c);
         let b = Node::start(c).await;
         until("b is refused", || !b.log.refusals().is_empty()).await;
-        for word in says {
+        for fragment in fragments {
             assert!(
-                b.log.refusals()[0].contains(word),
-                "{:?} lacks {word:?}",
+                b.log.refusals()[0].contains(fragment),
+                "{:?} lacks {fragment:?}",
                 b.log.refusals()
             );
         }
@@ -329,23 +336,23 @@ async fn a_copied_data_folder_another_cluster_and_another_version_are_refused() 
 }
 
 #[tokio::test]
-async fn the_handlers_refusal_reaches_the_other_side_whoever_refuses() {
+async fn handler_refusal_on_either_side_is_reported_to_dialler() {
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
     a.log
-        .unwanted
+        .denied
         .lock()
         .push(("b".into(), "b was removed from the cluster".into()));
     let b = Node::start(config(ca.tls("b"), "b", 2, vec![a.peer()])).await;
     until("the acceptor refuses", || !b.log.refusals().is_empty()).await;
     assert_eq!(b.log.refusals(), ["b was removed from the cluster"]);
-    a.log.unwanted.lock().clear();
+    a.log.denied.lock().clear();
     until("the link comes up as soon as it is allowed", || {
         a.is_linked(&b) && b.is_linked(&a)
     })
     .await;
     b.log
-        .unwanted
+        .denied
         .lock()
         .push(("a".into(), "a is too old".into()));
     b.transport.close_link(a.id, "for a test");
@@ -355,17 +362,17 @@ async fn the_handlers_refusal_reaches_the_other_side_whoever_refuses() {
 }
 
 #[tokio::test]
-async fn a_node_of_lesser_name_is_linked_though_only_it_knows_the_other() {
+async fn dial_back_links_node_unknown_to_dialler() {
     let ca = Ca::new();
     let b = Node::start(config(ca.tls("b"), "b", 2, vec![])).await;
     let address = UdpSocket::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()
         .unwrap();
-    let mut of_a = config(ca.tls("a"), "a", 1, vec![b.peer()]);
-    of_a.bind = address;
-    of_a.hello.address = address.to_string();
-    let a = Node::start(of_a).await;
+    let mut config_a = config(ca.tls("a"), "a", 1, vec![b.peer()]);
+    config_a.bind = address;
+    config_a.hello.address = address.to_string();
+    let a = Node::start(config_a).await;
     until("both are linked", || a.is_linked(&b) && b.is_linked(&a)).await;
     assert!(b.transport.links()[0].dialled && !a.transport.links()[0].dialled);
     b.transport.set_peers(vec![]);
@@ -374,7 +381,7 @@ async fn a_node_of_lesser_name_is_linked_though_only_it_knows_the_other() {
 }
 
 #[tokio::test]
-async fn garbage_on_the_port_harms_nothing() {
+async fn random_datagrams_do_not_affect_link() {
     let (a, b) = pair().await;
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut state = 1u64;
@@ -393,7 +400,7 @@ async fn garbage_on_the_port_harms_nothing() {
     }
     assert_eq!(
         b.transport
-            .request(a.id, TrafficClass::Raft, text("echo"), LONG)
+            .request(a.id, TrafficClass::Raft, text("echo"), LONG_TIMEOUT)
             .await,
         Ok(text("echo"))
     );

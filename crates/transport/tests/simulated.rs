@@ -3,7 +3,7 @@
 
 mod common;
 
-use common::{Ca, Log, text};
+use common::{Ca, RecordingHandler, text};
 use std::{
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
@@ -16,7 +16,7 @@ use warren_transport::{
 };
 
 const PORT: u16 = 25_672;
-const LONG: Duration = Duration::from_secs(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn config(tls: Tls, name: &str, id: u64, incarnation: u64) -> Config {
     let hello = Hello {
@@ -26,7 +26,7 @@ fn config(tls: Tls, name: &str, id: u64, incarnation: u64) -> Config {
         incarnation: Incarnation(incarnation),
         address: format!("{name}:{PORT}"),
         version: 1,
-        level: warren_model::Level::NEWEST,
+        level: warren_model::FeatureLevel::NEWEST,
     };
     let peers = ["a", "b"]
         .map(|name| PeerAddress {
@@ -55,16 +55,16 @@ fn simulation(seed: u64) -> turmoil::Sim<'static> {
         .build()
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let patience = Instant::now() + LONG;
+async fn until(description: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + LONG_TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < patience, "not in time: {what}");
+        assert!(Instant::now() < deadline, "not in time: {description}");
         sleep(Duration::from_millis(10)).await;
     }
 }
 
 #[test]
-fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_link() {
+fn link_survives_only_partitions_shorter_than_idle_timeout() {
     let ca = Ca::new();
     let (tls_a, tls_b) = (ca.tls("a"), ca.tls("b"));
     let mut sim = simulation(11);
@@ -74,14 +74,14 @@ fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_
             let _transport = Transport::start(
                 config(tls, "a", 1, 1),
                 Arc::new(SimNetwork),
-                Arc::new(Log::default()),
+                Arc::new(RecordingHandler::default()),
             )
             .await?;
             std::future::pending().await
         }
     });
     sim.client("b", async move {
-        let log = Arc::new(Log::default());
+        let log = Arc::new(RecordingHandler::default());
         let transport =
             Transport::start(config(tls_b, "b", 2, 1), Arc::new(SimNetwork), log.clone()).await?;
         let a = NodeId(1);
@@ -89,14 +89,14 @@ fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_
         let bulk = Frame::new("echo", vec![5u8; 300_000]);
         assert_eq!(
             transport
-                .request(a, TrafficClass::Publish, bulk.clone(), LONG)
+                .request(a, TrafficClass::Publish, bulk.clone(), LONG_TIMEOUT)
                 .await,
             Ok(bulk)
         );
 
         turmoil::partition("a", "b");
         let (reply, ()) = tokio::join!(
-            transport.request(a, TrafficClass::Raft, text("echo"), LONG),
+            transport.request(a, TrafficClass::Raft, text("echo"), LONG_TIMEOUT),
             async {
                 sleep(Duration::from_millis(800)).await;
                 turmoil::repair("a", "b");
@@ -108,7 +108,7 @@ fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_
         let cut = Instant::now();
         assert_eq!(
             transport
-                .request(a, TrafficClass::Raft, text("echo"), LONG)
+                .request(a, TrafficClass::Raft, text("echo"), LONG_TIMEOUT)
                 .await,
             Err(RequestError::LinkLost)
         );
@@ -119,7 +119,7 @@ fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_
         );
         assert_eq!(
             transport
-                .request(a, TrafficClass::Raft, text("echo"), LONG)
+                .request(a, TrafficClass::Raft, text("echo"), LONG_TIMEOUT)
                 .await,
             Err(RequestError::Unreachable)
         );
@@ -134,7 +134,7 @@ fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_
         );
         assert_eq!(
             transport
-                .request(a, TrafficClass::Raft, text("echo"), LONG)
+                .request(a, TrafficClass::Raft, text("echo"), LONG_TIMEOUT)
                 .await,
             Ok(text("echo"))
         );
@@ -144,7 +144,7 @@ fn a_partition_shorter_than_the_idle_timeout_loses_nothing_and_a_longer_one_the_
 }
 
 #[test]
-fn a_crashed_node_is_linked_again_when_it_is_back() {
+fn crashed_node_reconnects_after_restart() {
     let ca = Ca::new();
     let (tls_a, tls_b) = (ca.tls("a"), ca.tls("b"));
     let mut sim = simulation(12);
@@ -156,17 +156,21 @@ fn a_crashed_node_is_linked_again_when_it_is_back() {
             let _transport = Transport::start(
                 config(tls, "a", 1, incarnation),
                 Arc::new(SimNetwork),
-                Arc::new(Log::default()),
+                Arc::new(RecordingHandler::default()),
             )
             .await?;
             std::future::pending().await
         }
     });
-    let log = Arc::new(Log::default());
-    let of_b = log.clone();
+    let log = Arc::new(RecordingHandler::default());
+    let log_b = log.clone();
     sim.client("b", async move {
-        let transport =
-            Transport::start(config(tls_b, "b", 2, 1), Arc::new(SimNetwork), of_b.clone()).await?;
+        let transport = Transport::start(
+            config(tls_b, "b", 2, 1),
+            Arc::new(SimNetwork),
+            log_b.clone(),
+        )
+        .await?;
         until("the second start is linked", || {
             transport
                 .links()
@@ -174,10 +178,10 @@ fn a_crashed_node_is_linked_again_when_it_is_back() {
                 .any(|l| l.hello.incarnation == Incarnation(2))
         })
         .await;
-        assert_eq!((of_b.ups(), of_b.downs()), (2, 1));
+        assert_eq!((log_b.ups(), log_b.downs()), (2, 1));
         assert_eq!(
             transport
-                .request(NodeId(1), TrafficClass::Control, text("echo"), LONG)
+                .request(NodeId(1), TrafficClass::Control, text("echo"), LONG_TIMEOUT)
                 .await,
             Ok(text("echo"))
         );
@@ -204,7 +208,7 @@ fn history(seed: u64, tls_a: Tls, tls_b: Tls) -> Vec<String> {
             let _transport = Transport::start(
                 config(tls, "a", 1, 1),
                 Arc::new(SimNetwork),
-                Arc::new(Log::default()),
+                Arc::new(RecordingHandler::default()),
             )
             .await?;
             std::future::pending().await
@@ -212,7 +216,7 @@ fn history(seed: u64, tls_a: Tls, tls_b: Tls) -> Vec<String> {
     });
     let notes = history.clone();
     sim.client("b", async move {
-        let log = Arc::new(Log::default());
+        let log = Arc::new(RecordingHandler::default());
         let transport =
             Transport::start(config(tls_b, "b", 2, 1), Arc::new(SimNetwork), log.clone()).await?;
         for n in 0..60 {
@@ -234,7 +238,7 @@ fn history(seed: u64, tls_a: Tls, tls_b: Tls) -> Vec<String> {
                 "{:?} {:?} {:?}",
                 turmoil::sim_elapsed().unwrap(),
                 outcome.map(|f| f.bulk.len()),
-                log.told.lock()
+                log.events.lock()
             ));
             sleep(Duration::from_millis(100)).await;
         }
@@ -246,7 +250,7 @@ fn history(seed: u64, tls_a: Tls, tls_b: Tls) -> Vec<String> {
 }
 
 #[test]
-fn a_seed_repeats_the_history_and_another_does_not() {
+fn simulation_is_deterministic_per_seed() {
     let ca = Ca::new();
     let (tls_a, tls_b) = (ca.tls("a"), ca.tls("b"));
     let run = |seed| history(seed, tls_a.clone(), tls_b.clone());

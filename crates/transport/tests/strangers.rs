@@ -17,7 +17,7 @@ use tokio::net::UdpSocket;
 use warren_transport::{SERVER_NAME, Tls};
 
 /// Dials as a node does, with a certificate for these names and uses.
-fn stranger(ca: &Ca, names: &[&str], uses: &[rcgen::ExtendedKeyUsagePurpose]) -> Endpoint {
+fn foreign_endpoint(ca: &Ca, names: &[&str], uses: &[rcgen::ExtendedKeyUsagePurpose]) -> Endpoint {
     let names = names.iter().map(ToString::to_string).collect();
     let (certificate, key) = ca.issue_for(names, uses);
     let mut roots = RootCertStore::empty();
@@ -43,7 +43,7 @@ fn stranger(ca: &Ca, names: &[&str], uses: &[rcgen::ExtendedKeyUsagePurpose]) ->
 /// Dials the node through a relay that passes so many of its answers on and no more, and returns
 /// when the next one has come: for the node, the dialler has fallen silent. It stays so while what
 /// is returned is kept.
-async fn fall_silent(
+async fn stall_handshake(
     stranger: &Endpoint,
     node: SocketAddr,
     after: usize,
@@ -52,16 +52,16 @@ async fn fall_silent(
     let dialling = stranger
         .connect(relay.local_addr().unwrap(), SERVER_NAME)
         .unwrap();
-    let (mut datagram, mut answers, mut dialler) = (vec![0; 65_536], 0, node);
+    let (mut datagram, mut responses, mut dialler) = (vec![0; 65_536], 0, node);
     loop {
         let (len, from) = relay.recv_from(&mut datagram).await.unwrap();
         let to = if from != node {
             dialler = from;
             node
-        } else if answers == after {
+        } else if responses == after {
             return (relay, dialling);
         } else {
-            answers += 1;
+            responses += 1;
             dialler
         };
         relay.send_to(&datagram[..len], to).await.unwrap();
@@ -69,19 +69,19 @@ async fn fall_silent(
 }
 
 #[tokio::test]
-async fn whoever_falls_silent_keeps_no_node_out() {
+async fn stalled_handshakes_do_not_block_real_node() {
     let ca = Ca::new();
-    let mut of_a = config(ca.tls("a"), "a", 1, vec![]);
+    let mut config_a = config(ca.tls("a"), "a", 1, vec![]);
     // Nobody is given up for its silence while this test runs.
-    of_a.idle_timeout = Duration::from_secs(60);
-    of_a.limits.handshakes_max = 8;
-    let a = Node::start(of_a).await;
-    let stranger = stranger(&ca, &["alice"], &[ClientAuth]);
-    let mut silent = Vec::new();
+    config_a.idle_timeout = Duration::from_secs(60);
+    config_a.limits.handshakes_max = 8;
+    let a = Node::start(config_a).await;
+    let stranger = foreign_endpoint(&ca, &["alice"], &[ClientAuth]);
+    let mut stalled = Vec::new();
     // Peers whose address may not be their own hear nothing; others answer once.
     for after in [0, 1] {
         for _ in 0..10 {
-            silent.push(fall_silent(&stranger, a.transport.local_address(), after).await);
+            stalled.push(stall_handshake(&stranger, a.transport.local_address(), after).await);
         }
     }
     let b = Node::start(config(ca.tls("b"), "b", 2, vec![a.peer()])).await;
@@ -89,13 +89,13 @@ async fn whoever_falls_silent_keeps_no_node_out() {
 }
 
 #[tokio::test]
-async fn a_dialler_is_first_asked_to_prove_its_address() {
+async fn first_response_to_dialler_is_retry() {
     /// The bits of a packet's first byte that say "long header, Retry" (RFC 9000, 17.2.5).
     const RETRY: u8 = 0b1011_0000;
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
     let (stranger, node) = (
-        stranger(&ca, &["alice"], &[ClientAuth]),
+        foreign_endpoint(&ca, &["alice"], &[ClientAuth]),
         a.transport.local_address(),
     );
     let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -112,24 +112,24 @@ async fn a_dialler_is_first_asked_to_prove_its_address() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_the_ca_that_is_no_nodes_opens_nothing() {
+async fn non_node_certificate_from_cluster_ca_is_refused() {
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
-    for (names, told) in [
+    for (names, expected) in [
         (&["alice"][..], "lacks the DNS name \"warren-node\""),
         (&[], "lacks the DNS name \"warren-node\""),
         (&[SERVER_NAME, "b"], "for clients only"),
     ] {
-        let stranger = stranger(&ca, names, &[ClientAuth]);
+        let stranger = foreign_endpoint(&ca, names, &[ClientAuth]);
         let dialling = stranger.connect(a.transport.local_address(), SERVER_NAME);
         let connection = dialling.unwrap().await.unwrap();
         let closed = connection.closed().await.to_string();
-        assert!(closed.contains(told), "{closed}");
+        assert!(closed.contains(expected), "{closed}");
     }
 }
 
 #[tokio::test]
-async fn a_nodes_certificate_serves_under_its_own_name_only() {
+async fn node_certificate_is_valid_only_for_its_name() {
     let ca = Ca::new();
     // Of two nodes the one with the greater name dials.
     let c = Node::start(config(ca.tls("c"), "c", 3, vec![])).await;
@@ -137,10 +137,10 @@ async fn a_nodes_certificate_serves_under_its_own_name_only() {
         let other = config(ca.tls("colleague"), name, 2, vec![c.peer()]);
         let other = Node::start(other).await;
         until("it is refused", || !other.log.refusals().is_empty()).await;
-        let told = &other.log.refusals()[0];
+        let reason = &other.log.refusals()[0];
         assert!(
-            told.contains(&format!("{name:?}")) && told.contains("\"colleague\""),
-            "{told}"
+            reason.contains(&format!("{name:?}")) && reason.contains("\"colleague\""),
+            "{reason}"
         );
     }
     // The other way round: whoever dials looks, too.
@@ -153,7 +153,7 @@ async fn a_nodes_certificate_serves_under_its_own_name_only() {
 
 /// Node names are free, and certificates made for one that is an address have it as such.
 #[tokio::test]
-async fn a_node_may_be_called_like_an_address() {
+async fn node_name_may_be_ip_address() {
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("10.0.0.1"), "10.0.0.1", 1, vec![])).await;
     // It looks for the name of the other, since its own certificate has its own.
@@ -162,7 +162,7 @@ async fn a_node_may_be_called_like_an_address() {
 }
 
 #[tokio::test]
-async fn certificates_without_names_serve_where_nobody_asks_for_them() {
+async fn nameless_certificate_is_accepted_only_without_name_check() {
     let ca = Ca::new();
     let any_node = || {
         let (certificate, key) = ca.issue_for(vec![SERVER_NAME.into()], &[ServerAuth, ClientAuth]);

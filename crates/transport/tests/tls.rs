@@ -8,16 +8,16 @@ use std::{fs, path::PathBuf};
 use warren_transport::{Tls, TlsError};
 
 struct Files {
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
     certificate: PathBuf,
     key: PathBuf,
     ca: PathBuf,
 }
 
 fn files(certificate: &str, key: &str, ca: &str) -> Files {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let put = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         fs::write(&path, text).unwrap();
         path
     };
@@ -27,7 +27,7 @@ fn files(certificate: &str, key: &str, ca: &str) -> Files {
         put("ca.pem", ca),
     );
     Files {
-        _folder: folder,
+        _dir: dir,
         certificate,
         key,
         ca,
@@ -45,14 +45,14 @@ impl Files {
 }
 
 #[test]
-fn good_files_load() {
+fn valid_files_load() {
     let ca = Ca::new();
     let (certificate, key) = ca.issue("n1");
     files(&certificate, &key, &ca.pem()).load().unwrap();
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_file() {
+fn load_error_names_file_and_cause() {
     let ca = Ca::new();
     let (certificate, key) = ca.issue("n1");
     let (other_certificate, other_key) = ca.issue("n2");
@@ -67,7 +67,7 @@ fn what_is_wrong_is_named_with_its_file() {
         "{}",
         missing.problem()
     );
-    for (case, file, says) in [
+    for (case, file, expected) in [
         (files("", &key, &ca.pem()), "node.pem", "no certificate"),
         (
             files(&certificate, &certificate, &ca.pem()),
@@ -98,14 +98,14 @@ fn what_is_wrong_is_named_with_its_file() {
     ] {
         let problem = case.problem();
         assert!(
-            problem.contains(file) && problem.contains(says),
+            problem.contains(file) && problem.contains(expected),
             "{problem}"
         );
     }
 }
 
 #[test]
-fn a_certificate_without_the_common_name_is_refused() {
+fn certificate_without_server_name_is_refused() {
     let ca = Ca::new();
     let uses = [
         rcgen::ExtendedKeyUsagePurpose::ServerAuth,

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use common::{Ca, Node, config, pair, text, until};
 use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, timeout};
-use warren_transport::{Frame, NodeId, RequestError, TrafficClass, Unreachable, Volume};
+use warren_transport::{Frame, NodeId, RequestError, SendFrameError, TrafficClass, TrafficVolume};
 
-const LONG: Duration = Duration::from_secs(20);
+const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_class_keeps_its_order_both_ways() {
+async fn frames_stay_ordered_per_class_in_both_directions() {
     let (a, b) = pair().await;
     for n in 0..2_000u32 {
         for class in TrafficClass::ALL {
@@ -58,7 +58,7 @@ async fn every_class_keeps_its_order_both_ways() {
 }
 
 #[tokio::test]
-async fn what_goes_over_a_class_is_counted_at_both_ends() {
+async fn traffic_is_counted_per_class_at_both_ends() {
     let (a, b) = pair().await;
     for _ in 0..3 {
         let frame = Frame::new("head", vec![0; 20_000]);
@@ -68,9 +68,9 @@ async fn what_goes_over_a_class_is_counted_at_both_ends() {
     }
     let echo = a
         .transport
-        .request(b.id, TrafficClass::Control, text("echo"), LONG);
+        .request(b.id, TrafficClass::Control, text("echo"), LONG_TIMEOUT);
     assert_eq!(echo.await, Ok(text("echo")));
-    let volume = |frames, frame: Frame| Volume {
+    let volume = |frames, frame: Frame| TrafficVolume {
         frames,
         bytes: frames * frame.wire_len() as u64,
     };
@@ -80,7 +80,7 @@ async fn what_goes_over_a_class_is_counted_at_both_ends() {
         TrafficClass::Raft
         | TrafficClass::Delivery
         | TrafficClass::ShardHeartbeat
-        | TrafficClass::Shard => Volume::default(),
+        | TrafficClass::Shard => TrafficVolume::default(),
     };
     let classes = |node: &Node| node.transport.links()[0].classes;
     until("all is counted", || {
@@ -100,45 +100,52 @@ async fn what_goes_over_a_class_is_counted_at_both_ends() {
 }
 
 #[tokio::test]
-async fn requests_get_their_own_replies() {
+async fn concurrent_requests_get_matching_replies() {
     let (a, b) = pair().await;
-    let asked = (0..100u32).map(|n| {
+    let requests = (0..100u32).map(|n| {
         let (from, to) = if n % 2 == 0 { (&a, &b) } else { (&b, &a) };
         let class = TrafficClass::ALL[n as usize % TrafficClass::ALL.len()];
         let frame = Frame::new("echo", n.to_le_bytes().to_vec());
-        async move { (n, from.transport.request(to.id, class, frame, LONG).await) }
+        async move {
+            (
+                n,
+                from.transport
+                    .request(to.id, class, frame, LONG_TIMEOUT)
+                    .await,
+            )
+        }
     });
-    for (n, reply) in futures::future::join_all(asked).await {
+    for (n, reply) in futures::future::join_all(requests).await {
         assert_eq!(reply.unwrap().bulk[..], n.to_le_bytes());
     }
 }
 
 #[tokio::test]
-async fn a_request_that_nobody_answers_ends_at_once_and_one_kept_at_its_deadline() {
+async fn dropped_request_fails_at_once_and_pending_request_times_out() {
     let (a, b) = pair().await;
     let began = Instant::now();
     assert_eq!(
         a.transport
-            .request(b.id, TrafficClass::Control, text("drop"), LONG)
+            .request(b.id, TrafficClass::Control, text("drop"), LONG_TIMEOUT)
             .await,
         Err(RequestError::Refused)
     );
-    assert!(began.elapsed() < LONG / 2);
+    assert!(began.elapsed() < LONG_TIMEOUT / 2);
     let began = Instant::now();
-    let deadline = Duration::from_millis(150);
+    let request_timeout = Duration::from_millis(150);
     assert_eq!(
         a.transport
-            .request(b.id, TrafficClass::Control, text("keep"), deadline)
+            .request(b.id, TrafficClass::Control, text("keep"), request_timeout)
             .await,
         Err(RequestError::TimedOut)
     );
-    assert!(began.elapsed() >= deadline && began.elapsed() < LONG / 2);
+    assert!(began.elapsed() >= request_timeout && began.elapsed() < LONG_TIMEOUT / 2);
     // The late reply harms nobody.
-    let late = b.log.kept.lock().pop().unwrap();
+    let late = b.log.pending_replies.lock().pop().unwrap();
     late.send(text("late"));
     assert_eq!(
         a.transport
-            .request(b.id, TrafficClass::Control, text("echo"), LONG)
+            .request(b.id, TrafficClass::Control, text("echo"), LONG_TIMEOUT)
             .await,
         Ok(text("echo"))
     );
@@ -152,12 +159,12 @@ async fn bulk_of_64_mib_arrives_intact() {
         .collect::<Vec<u8>>()
         .into();
     let reply = timeout(
-        LONG,
+        LONG_TIMEOUT,
         a.transport.request(
             b.id,
             TrafficClass::Publish,
             Frame::new("echo", bulk.clone()),
-            LONG,
+            LONG_TIMEOUT,
         ),
     )
     .await
@@ -167,9 +174,9 @@ async fn bulk_of_64_mib_arrives_intact() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_saturated_publish_class_does_not_delay_the_raft_class() {
+async fn saturated_publish_class_does_not_delay_raft_class() {
     let (a, b) = pair().await;
-    b.log.discards.store(true, Ordering::Relaxed);
+    b.log.discard_messages.store(true, Ordering::Relaxed);
     let (transport, to) = (a.transport.clone(), b.id);
     let flood = tokio::spawn(async move {
         let body = Bytes::from(vec![1u8; 4_096]);
@@ -185,7 +192,7 @@ async fn a_saturated_publish_class_does_not_delay_the_raft_class() {
     let round_trip = async |class: TrafficClass| {
         let began = Instant::now();
         a.transport
-            .request(b.id, class, text("echo"), LONG)
+            .request(b.id, class, text("echo"), LONG_TIMEOUT)
             .await
             .unwrap();
         began.elapsed()
@@ -221,9 +228,9 @@ async fn a_saturated_publish_class_does_not_delay_the_raft_class() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 // The guard is what keeps the stream still; whoever waits for it gives its thread up first.
 #[allow(clippy::await_holding_lock)]
-async fn a_publish_class_that_stands_still_does_not_stop_the_others() {
+async fn blocked_publish_class_does_not_block_other_classes() {
     let (a, b) = pair().await;
-    b.log.discards.store(true, Ordering::Relaxed);
+    b.log.discard_messages.store(true, Ordering::Relaxed);
     let closed_gate = b.log.gate.lock();
     let sent = 16 << 20;
     for _ in 0..sent / 65_536 {
@@ -247,7 +254,9 @@ async fn a_publish_class_that_stands_still_does_not_stop_the_others() {
         for _ in 0..3 {
             let bulk = Frame::new("echo", vec![0; 1 << 20]);
             assert_eq!(
-                a.transport.request(b.id, class, bulk.clone(), LONG).await,
+                a.transport
+                    .request(b.id, class, bulk.clone(), LONG_TIMEOUT)
+                    .await,
                 Ok(bulk),
                 "on {class:?}"
             );
@@ -265,7 +274,7 @@ async fn a_publish_class_that_stands_still_does_not_stop_the_others() {
 }
 
 #[tokio::test]
-async fn a_node_reaches_itself_in_order() {
+async fn loopback_delivers_in_order() {
     let ca = Ca::new();
     let node = Node::start(config(ca.tls("n"), "n", 7, vec![])).await;
     for n in 0..1_000u32 {
@@ -273,7 +282,7 @@ async fn a_node_reaches_itself_in_order() {
             .send(
                 node.id,
                 TrafficClass::ALL[n as usize % TrafficClass::ALL.len()],
-                Frame::of_head(n.to_le_bytes().to_vec()),
+                Frame::from_head(n.to_le_bytes().to_vec()),
             )
             .unwrap();
     }
@@ -293,13 +302,13 @@ async fn a_node_reaches_itself_in_order() {
     }
     assert_eq!(
         node.transport
-            .request(node.id, TrafficClass::Raft, text("echo"), LONG)
+            .request(node.id, TrafficClass::Raft, text("echo"), LONG_TIMEOUT)
             .await,
         Ok(text("echo"))
     );
     assert_eq!(
         node.transport
-            .request(node.id, TrafficClass::Raft, text("drop"), LONG)
+            .request(node.id, TrafficClass::Raft, text("drop"), LONG_TIMEOUT)
             .await,
         Err(RequestError::Refused)
     );
@@ -317,12 +326,12 @@ async fn a_node_reaches_itself_in_order() {
     node.transport.shutdown().await;
     assert_eq!(
         node.transport.send(node.id, TrafficClass::Raft, text("x")),
-        Err(Unreachable::NoLink { node: node.id })
+        Err(SendFrameError::NoLink { node: node.id })
     );
 }
 
 #[tokio::test]
-async fn frames_over_the_limit_are_refused_by_the_sender() {
+async fn oversized_frame_is_refused_by_sender() {
     let ca = Ca::new();
     let small = |name: &str, id, peers| {
         let mut c = config(ca.tls(name), name, id, peers);
@@ -338,7 +347,7 @@ async fn frames_over_the_limit_are_refused_by_the_sender() {
         assert_eq!(
             a.transport
                 .send(to, TrafficClass::Publish, too_large.clone()),
-            Err(Unreachable::TooLarge {
+            Err(SendFrameError::TooLarge {
                 node: to,
                 bytes: 2_001,
                 limit
@@ -351,7 +360,7 @@ async fn frames_over_the_limit_are_refused_by_the_sender() {
                 b.id,
                 TrafficClass::Publish,
                 Frame::new("echo", vec![0; 1_979]),
-                LONG
+                LONG_TIMEOUT
             )
             .await
             .unwrap()
@@ -361,18 +370,18 @@ async fn frames_over_the_limit_are_refused_by_the_sender() {
     );
     assert_eq!(
         a.transport
-            .request(b.id, TrafficClass::Publish, too_large, LONG)
+            .request(b.id, TrafficClass::Publish, too_large, LONG_TIMEOUT)
             .await,
         Err(RequestError::Unreachable)
     );
     assert_eq!(
         a.transport.send(NodeId(99), TrafficClass::Raft, text("x")),
-        Err(Unreachable::NoLink { node: NodeId(99) })
+        Err(SendFrameError::NoLink { node: NodeId(99) })
     );
 }
 
 #[tokio::test]
-async fn a_frame_over_the_receivers_limit_ends_the_link_with_a_reason() {
+async fn frame_over_receiver_limit_closes_link() {
     let ca = Ca::new();
     let mut strict = config(ca.tls("a"), "a", 1, vec![]);
     strict.limits.frame_bytes_max = 2_000;
@@ -385,7 +394,7 @@ async fn a_frame_over_the_receivers_limit_ends_the_link_with_a_reason() {
                 a.id,
                 TrafficClass::Control,
                 Frame::new("echo", vec![0; 3_000]),
-                LONG
+                LONG_TIMEOUT
             )
             .await,
         Err(RequestError::LinkLost)
@@ -395,7 +404,7 @@ async fn a_frame_over_the_receivers_limit_ends_the_link_with_a_reason() {
 }
 
 #[tokio::test]
-async fn a_peer_that_takes_nothing_in_loses_its_link() {
+async fn send_queue_overflow_closes_link() {
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
     let mut tight = config(ca.tls("b"), "b", 2, vec![a.peer()]);
@@ -413,7 +422,7 @@ async fn a_peer_that_takes_nothing_in_loses_its_link() {
         }
     };
     assert!(
-        matches!(error, Unreachable::Stuck { node, queued } if node == a.id && queued > 900_000 && queued <= 1 << 20),
+        matches!(error, SendFrameError::Stalled { node, queued } if node == a.id && queued > 900_000 && queued <= 1 << 20),
         "{error:?}"
     );
     until("both have heard of it", || {

@@ -9,30 +9,30 @@ use std::time::{Duration, Instant};
 use tracing_subscriber::fmt::MakeWriter;
 
 /// How often it is looked whether the file was moved away.
-const LOOK: Duration = Duration::from_secs(1);
+const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The audit log's file.
 pub(crate) struct AuditFile {
     path: PathBuf,
-    open: Mutex<Open>,
+    open: Mutex<OpenFile>,
 }
 
-struct Open {
+struct OpenFile {
     file: File,
-    looked: Instant,
+    last_checked: Instant,
 }
 
 /// Writes one line.
-pub(crate) struct Line<'a>(MutexGuard<'a, Open>);
+pub(crate) struct AuditLineWriter<'a>(MutexGuard<'a, OpenFile>);
 
 impl AuditFile {
     /// Opens the file to append to it; only the server's user may read one that is made.
     pub(crate) fn open(path: &Path) -> Result<Self> {
         Ok(Self {
             path: path.to_owned(),
-            open: Mutex::new(Open {
+            open: Mutex::new(OpenFile {
                 file: append_to(path)?,
-                looked: Instant::now(),
+                last_checked: Instant::now(),
             }),
         })
     }
@@ -43,17 +43,17 @@ fn append_to(path: &Path) -> Result<File> {
     options.append(true).create(true).mode(0o600).open(path)
 }
 
-impl Open {
+impl OpenFile {
     /// Reopens a file that was moved, so that later lines go to a new one. If that fails, they go
     /// on to the old one.
-    fn follow(&mut self, path: &Path) {
-        if self.looked.elapsed() < LOOK {
+    fn reopen_if_rotated(&mut self, path: &Path) {
+        if self.last_checked.elapsed() < ROTATION_CHECK_INTERVAL {
             return;
         }
-        self.looked = Instant::now();
-        let there = std::fs::metadata(path).map(|m| (m.dev(), m.ino()));
-        let here = self.file.metadata().map(|m| (m.dev(), m.ino()));
-        if there.ok() != here.ok()
+        self.last_checked = Instant::now();
+        let at_path = std::fs::metadata(path).map(|m| (m.dev(), m.ino()));
+        let current = self.file.metadata().map(|m| (m.dev(), m.ino()));
+        if at_path.ok() != current.ok()
             && let Ok(file) = append_to(path)
         {
             self.file = file;
@@ -62,16 +62,16 @@ impl Open {
 }
 
 impl<'a> MakeWriter<'a> for AuditFile {
-    type Writer = Line<'a>;
+    type Writer = AuditLineWriter<'a>;
 
-    fn make_writer(&'a self) -> Line<'a> {
+    fn make_writer(&'a self) -> AuditLineWriter<'a> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.follow(&self.path);
-        Line(open)
+        open.reopen_if_rotated(&self.path);
+        AuditLineWriter(open)
     }
 }
 
-impl Write for Line<'_> {
+impl Write for AuditLineWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<usize> {
         self.0.file.write(bytes)
     }
@@ -86,13 +86,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_go_to_a_new_file_once_the_old_one_is_moved() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, moved) = (folder.path().join("audit"), folder.path().join("audit.1"));
+    fn rotated_file_is_reopened() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, moved) = (dir.path().join("audit"), dir.path().join("audit.1"));
         let audit = AuditFile::open(&path).unwrap();
         audit.make_writer().write_all(b"one\n").unwrap();
         std::fs::rename(&path, &moved).unwrap();
-        audit.open.lock().unwrap().looked -= LOOK;
+        audit.open.lock().unwrap().last_checked -= ROTATION_CHECK_INTERVAL;
         audit.make_writer().write_all(b"two\n").unwrap();
         assert_eq!(std::fs::read(&moved).unwrap(), b"one\n");
         assert_eq!(std::fs::read(&path).unwrap(), b"two\n");

@@ -2,7 +2,7 @@
 //!
 //! Nothing is written and no port is opened, so a check can run beside the node.
 
-use crate::config::{File, line_of};
+use crate::config::{ConfigFile, line_of};
 use crate::tls::{ClientTls, ClientTlsError, read_certificates};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,51 +11,52 @@ use warren_transport::{Tls, TlsError};
 
 /// A key whose file cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("{place}: {key}: {problem}")]
-pub(crate) struct Mistake {
+#[error("{location}: {key}: {problem}")]
+pub(crate) struct CheckError {
     /// The configuration file, with the key's line.
-    place: String,
+    location: String,
     key: String,
     problem: String,
 }
 
 /// Checks what [`File::load`] has not, which read `file` from `path`.
-pub(crate) fn files(file: &File, path: &Path) -> Result<(), Mistake> {
-    let beside = crate::beside(Some(path));
-    let found = links(file, &beside)
-        .or_else(|| clients(file, &beside))
-        .or_else(|| listeners(file))
-        .or_else(|| peers(file))
-        .or_else(|| others(file, &beside));
-    let Some((key, problem)) = found else {
+pub(crate) fn check_config(file: &ConfigFile, path: &Path) -> Result<(), CheckError> {
+    let config_dir = crate::config_dir(Some(path));
+    let first_problem = check_peer_tls(file, &config_dir)
+        .or_else(|| check_client_tls(file, &config_dir))
+        .or_else(|| check_listeners(file))
+        .or_else(|| check_peers(file))
+        .or_else(|| check_paths(file, &config_dir));
+    let Some((key, problem)) = first_problem else {
         return Ok(());
     };
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let line = line_of(&text, &key).map_or_else(String::new, |line| format!(":{line}"));
-    let place = format!("{}{line}", path.display());
-    Err(Mistake {
-        place,
+    let location = format!("{}{line}", path.display());
+    Err(CheckError {
+        location,
         key,
         problem,
     })
 }
 
 /// A key and its problem, if there is one.
-type Found = Option<(String, String)>;
+type KeyProblem = Option<(String, String)>;
 
-fn links(file: &File, beside: &Path) -> Found {
+fn check_peer_tls(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
     let (section, name) = (file.tls.as_ref()?, &file.node.name);
     let [certificate, key, ca] =
-        [&section.certificate, &section.key, &section.ca].map(|path| beside.join(path));
+        [&section.certificate, &section.key, &section.ca].map(|path| config_dir.join(path));
     let error = match Tls::load(&certificate, &key, &ca) {
         Ok(tls) => {
-            let is_asked = section.check_names && file.cluster.peers.len() > 1;
+            let checks_names = section.check_names && file.cluster.peers.len() > 1;
             let problem = format!("other nodes would refuse it: it lacks the name \"{name}\"");
-            return (is_asked && !tls.is_for(name)).then(|| ("tls.certificate".into(), problem));
+            return (checks_names && !tls.has_name(name))
+                .then(|| ("tls.certificate".into(), problem));
         }
         Err(error) => error,
     };
-    let wrong = match &error {
+    let bad_path = match &error {
         TlsError::Read { file, .. }
         | TlsError::Content { file, .. }
         | TlsError::KeyMismatch { key: file, .. }
@@ -68,12 +69,13 @@ fn links(file: &File, beside: &Path) -> Found {
         ("tls.key", key),
         ("tls.ca", ca),
     ];
-    let key = keys.iter().find(|(_, path)| path == wrong);
+    let key = keys.iter().find(|(_, path)| path == bad_path);
     Some((key.map_or("tls", |(key, _)| key).into(), error.to_string()))
 }
 
-fn clients(file: &File, beside: &Path) -> Found {
-    let error = ClientTls::load(file.client_tls.clone()?, beside.to_owned(), Vec::new()).err()?;
+fn check_client_tls(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
+    let error =
+        ClientTls::load(file.client_tls.clone()?, config_dir.to_owned(), Vec::new()).err()?;
     let key = match &error {
         ClientTlsError::File { key, .. } => key,
         ClientTlsError::Pair(_) => "key",
@@ -83,7 +85,7 @@ fn clients(file: &File, beside: &Path) -> Found {
 }
 
 /// Two listeners that want the same TCP port.
-fn listeners(file: &File) -> Found {
+fn check_listeners(file: &ConfigFile) -> KeyProblem {
     let all = [
         ("amqp.listen", Some(file.amqp.listen)),
         ("amqp.tls_listen", file.amqp.tls_listen),
@@ -97,9 +99,9 @@ fn listeners(file: &File) -> Found {
         };
         let collides = |(_, other): &&(&str, SocketAddr)| {
             let is_any = address.ip().is_unspecified() || other.ip().is_unspecified();
-            let meet =
+            let overlaps =
                 other.ip() == address.ip() || (is_any && other.is_ipv4() == address.is_ipv4());
-            meet && other.port() == address.port()
+            overlaps && other.port() == address.port()
         };
         if let Some((other, _)) = earlier.iter().find(collides) {
             return Some((
@@ -113,7 +115,7 @@ fn listeners(file: &File) -> Found {
 }
 
 /// Two nodes at one address.
-fn peers(file: &File) -> Found {
+fn check_peers(file: &ConfigFile) -> KeyProblem {
     let mut names = BTreeMap::new();
     file.cluster.peers.iter().find_map(|peer| {
         let other = names.insert(&peer.address, &peer.name)?;
@@ -122,7 +124,7 @@ fn peers(file: &File) -> Found {
     })
 }
 
-fn others(file: &File, beside: &Path) -> Found {
+fn check_paths(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
     let data = &file.node.data_dir;
     if data.exists() && !data.is_dir() {
         return Some((
@@ -131,12 +133,12 @@ fn others(file: &File, beside: &Path) -> Found {
         ));
     }
     if let Some(ca) = &file.tracing.otlp_ca
-        && let Err(problem) = read_certificates(&beside.join(ca))
+        && let Err(problem) = read_certificates(&config_dir.join(ca))
     {
         return Some(("tracing.otlp_ca".into(), problem));
     }
     // A relative path depends on where the node is started.
-    let folder = file.audit.file.as_ref()?.parent()?;
-    let problem = format!("there is no folder {}", folder.display());
-    (folder.is_absolute() && !folder.is_dir()).then(|| ("audit.file".into(), problem))
+    let dir = file.audit.file.as_ref()?.parent()?;
+    let problem = format!("there is no folder {}", dir.display());
+    (dir.is_absolute() && !dir.is_dir()).then(|| ("audit.file".into(), problem))
 }

@@ -1,7 +1,7 @@
 //! Data that is damaged, or older than it was: set aside, so that the node starts without any,
 //! joins its cluster again under a new identity, and is given everything by the others.
 //!
-//! Nothing is deleted: what was there lies in [`FOLDER`] until somebody has looked at it. While it
+//! Nothing is deleted: what was there lies in [`QUARANTINE_DIR`] until somebody has looked at it. While it
 //! does, data is not set aside again by itself, since a disk that rots or forgets twice should be
 //! looked at, and the node founds no cluster, since it has belonged to one.
 
@@ -11,84 +11,87 @@ use std::fs;
 use std::path::Path;
 
 /// Where such data goes, within the data folder.
-const FOLDER: &str = "damaged";
+const QUARANTINE_DIR: &str = "damaged";
 /// That folder's name until all of the data is there.
-const PART: &str = "damaged.part";
+const PARTIAL_DIR: &str = "damaged.part";
 
 /// Whether data was set aside in this data folder, and is still there.
-pub(crate) fn was_set_aside(data: &Path) -> bool {
-    data.join(FOLDER).exists()
+pub(crate) fn has_quarantined_data(data_dir: &Path) -> bool {
+    data_dir.join(QUARANTINE_DIR).exists()
 }
 
 /// Goes on with what an earlier process had begun and not brought to its end. Half of a data folder must not be used.
-pub(crate) fn finish(data: &Path) -> anyhow::Result<()> {
-    if data.join(PART).exists() {
-        move_all(data).with_context(|| doing(data))?;
+pub(crate) fn finish_interrupted(data_dir: &Path) -> anyhow::Result<()> {
+    if data_dir.join(PARTIAL_DIR).exists() {
+        move_all(data_dir).with_context(|| error_context(data_dir))?;
     }
     Ok(())
 }
 
 /// Moves all that is in the data folder into a folder of its own.
-pub(crate) fn set_aside(data: &Path, why: &dyn Display) -> anyhow::Result<()> {
-    let aside = data.join(FOLDER);
-    if aside.exists() {
+pub(crate) fn quarantine(data_dir: &Path, reason: &dyn Display) -> anyhow::Result<()> {
+    let quarantine_dir = data_dir.join(QUARANTINE_DIR);
+    if quarantine_dir.exists() {
         anyhow::bail!(
-            "{why}. Data was set aside before, in {}: look at the disk, then remove that folder, and this node restores itself from the others",
-            aside.display()
+            "{reason}. Data was set aside before, in {}: look at the disk, then remove that folder, and this node restores itself from the others",
+            quarantine_dir.display()
         );
     }
-    tracing::error!(%why, aside = %aside.display(), "stored data cannot be used: it is set aside, and this node is restored from the others; remove the folder when you have looked at the disk");
-    fs::create_dir(data.join(PART))
-        .and_then(|()| move_all(data))
-        .with_context(|| doing(data))
+    tracing::error!(%reason, aside = %quarantine_dir.display(), "stored data cannot be used: it is set aside, and this node is restored from the others; remove the folder when you have looked at the disk");
+    fs::create_dir(data_dir.join(PARTIAL_DIR))
+        .and_then(|()| move_all(data_dir))
+        .with_context(|| error_context(data_dir))
 }
 
-fn doing(data: &Path) -> String {
-    format!("cannot set data aside in {}", data.join(FOLDER).display())
+fn error_context(data_dir: &Path) -> String {
+    format!(
+        "cannot set data aside in {}",
+        data_dir.join(QUARANTINE_DIR).display()
+    )
 }
 
-fn move_all(data: &Path) -> std::io::Result<()> {
-    let part = data.join(PART);
-    sync(data)?;
-    for entry in fs::read_dir(data)? {
+fn move_all(data_dir: &Path) -> std::io::Result<()> {
+    let partial = data_dir.join(PARTIAL_DIR);
+    sync(data_dir)?;
+    for entry in fs::read_dir(data_dir)? {
         let entry = entry?;
-        if entry.path() != part {
-            fs::rename(entry.path(), part.join(entry.file_name()))?;
+        if entry.path() != partial {
+            fs::rename(entry.path(), partial.join(entry.file_name()))?;
         }
     }
-    sync(&part)?;
-    fs::rename(&part, data.join(FOLDER))?;
-    sync(data)
+    sync(&partial)?;
+    fs::rename(&partial, data_dir.join(QUARANTINE_DIR))?;
+    sync(data_dir)
 }
 
-fn sync(folder: &Path) -> std::io::Result<()> {
-    fs::File::open(folder)?.sync_all()
+fn sync(dir: &Path) -> std::io::Result<()> {
+    fs::File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_storage::{Place, StorageError};
+    use warren_storage::{StorageError, StorageLocation};
 
     #[test]
-    fn all_is_moved_once_and_nothing_is_deleted() {
-        let data = tempfile::tempdir().unwrap();
-        let path = data.path().to_owned();
-        let damage = StorageError::Corrupt {
-            what: "rot".into(),
-            place: Place::Files { path: path.clone() },
+    fn quarantine_moves_all_files_and_refuses_second_time() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let path = data_dir.path().to_owned();
+        let corruption = StorageError::Corrupt {
+            detail: "rot".into(),
+            location: StorageLocation::Files { path: path.clone() },
         };
         fs::create_dir(path.join("raft-log")).unwrap();
         fs::write(path.join("raft-log/1"), b"one").unwrap();
         fs::write(path.join("CURRENT"), b"two").unwrap();
-        assert!(!was_set_aside(&path));
-        set_aside(&path, &damage).unwrap();
-        assert!(was_set_aside(&path));
+        assert!(!has_quarantined_data(&path));
+        quarantine(&path, &corruption).unwrap();
+        assert!(has_quarantined_data(&path));
         assert_eq!(fs::read(path.join("damaged/raft-log/1")).unwrap(), b"one");
         assert_eq!(fs::read(path.join("damaged/CURRENT")).unwrap(), b"two");
         assert_eq!(fs::read_dir(&path).unwrap().count(), 1);
         fs::write(path.join("CURRENT"), b"three").unwrap();
-        let refused = set_aside(&path, &damage).unwrap_err().to_string();
+        let refused = quarantine(&path, &corruption).unwrap_err().to_string();
         assert!(
             refused.contains("rot") && refused.contains("set aside before"),
             "{refused}"
@@ -97,15 +100,15 @@ mod tests {
     }
 
     #[test]
-    fn what_was_begun_is_brought_to_its_end() {
-        let data = tempfile::tempdir().unwrap();
-        let path = data.path();
-        finish(path).unwrap();
+    fn interrupted_quarantine_is_completed() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let path = data_dir.path();
+        finish_interrupted(path).unwrap();
         assert_eq!(fs::read_dir(path).unwrap().count(), 0);
-        fs::create_dir(path.join(PART)).unwrap();
-        fs::write(path.join(PART).join("CURRENT"), b"two").unwrap();
+        fs::create_dir(path.join(PARTIAL_DIR)).unwrap();
+        fs::write(path.join(PARTIAL_DIR).join("CURRENT"), b"two").unwrap();
         fs::write(path.join("MANIFEST"), b"one").unwrap();
-        finish(path).unwrap();
+        finish_interrupted(path).unwrap();
         assert_eq!(fs::read(path.join("damaged/MANIFEST")).unwrap(), b"one");
         assert_eq!(fs::read(path.join("damaged/CURRENT")).unwrap(), b"two");
         assert_eq!(fs::read_dir(path).unwrap().count(), 1);

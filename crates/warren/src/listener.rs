@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use warren_node::{Node, Origin};
+use warren_node::{ConnectionOrigin, Node};
 
 /// Connections that may wait to be accepted.
 const BACKLOG: i32 = 4096;
@@ -32,7 +32,7 @@ pub fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
 
 /// The kind of listener that clients connect to.
 #[derive(Clone)]
-pub enum Kind {
+pub enum ListenerKind {
     /// AMQP.
     Plain,
     /// AMQPS.
@@ -41,7 +41,7 @@ pub enum Kind {
 
 /// Accepts clients until it is dropped: from when the node routes for the first time. Before, it knows no users, or old ones; clients that
 /// connect meanwhile wait.
-pub async fn serve(node: Arc<Node>, listener: TcpListener, kind: Kind) {
+pub async fn serve(node: Arc<Node>, listener: TcpListener, kind: ListenerKind) {
     while !node.metadata().wait_routable(Duration::from_secs(10)).await {
         tracing::info!(
             "clients are not accepted yet: the node has not found a majority of its cluster"
@@ -54,7 +54,7 @@ pub async fn serve(node: Arc<Node>, listener: TcpListener, kind: Kind) {
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%peer, %error, "TCP_NODELAY could not be set");
                 }
-                tokio::spawn(serve_one(node.clone(), stream, peer, kind.clone()));
+                tokio::spawn(serve_connection(node.clone(), stream, peer, kind.clone()));
             }
             Err(error) => {
                 tracing::warn!(%error, "a connection could not be accepted");
@@ -65,24 +65,30 @@ pub async fn serve(node: Arc<Node>, listener: TcpListener, kind: Kind) {
     }
 }
 
-async fn serve_one(node: Arc<Node>, stream: TcpStream, peer: SocketAddr, kind: Kind) {
-    let origin = Origin {
+async fn serve_connection(
+    node: Arc<Node>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    kind: ListenerKind,
+) {
+    let origin = ConnectionOrigin {
         peer,
         local: stream.local_addr().ok(),
         tls: None,
     };
     match kind {
-        Kind::Plain => node.serve_from(stream, origin).await,
-        Kind::Tls(tls) => match tls.accept(stream).await {
+        ListenerKind::Plain => node.serve_from(stream, origin).await,
+        ListenerKind::Tls(tls) => match tls.accept(stream).await {
             Ok(stream) => {
                 let is_user = |name: &str| node.access().admit(name, peer.ip()).is_ok();
                 let tls = tls.peer(&stream, is_user);
                 let user = tls.user.as_deref();
-                if let Some(Err(why)) = user.map(|user| node.access().admit(user, peer.ip())) {
-                    tracing::info!(%peer, why, "the client's certificate is no login, and EXTERNAL is not offered to it");
+                if let Some(Err(reason)) = user.map(|user| node.access().admit(user, peer.ip())) {
+                    tracing::info!(%peer, reason, "the client's certificate is no login, and EXTERNAL is not offered to it");
                 }
                 let tls = Some(tls);
-                node.serve_from(stream, Origin { tls, ..origin }).await;
+                node.serve_from(stream, ConnectionOrigin { tls, ..origin })
+                    .await;
             }
             Err(error) => tracing::info!(%peer, %error, "a TLS handshake failed"),
         },

@@ -2,8 +2,8 @@
 //! the node's user and root can use.
 //!
 //! Flow: [`open`] makes it when the storage is open, so that no two processes share it;
-//! [`Door::serve`] takes one [`Request`] a connection and gives one [`Answer`], both JSON, until
-//! the node stops. [`connect`] and [`ask`] are the other end, in another process. Where no socket
+//! [`LocalSocket::serve`] takes one [`Request`] a connection and gives one [`LocalResponse`], both JSON, until
+//! the node stops. [`connect`] and [`send_request`] are the other end, in another process. Where no socket
 //! can be made, the node runs without one and says so.
 
 use anyhow::{Context as _, bail};
@@ -19,20 +19,20 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use warren_node::Node;
-use warren_node::audit::Who;
+use warren_node::audit::Actor;
 
 /// The socket, within the data folder.
-const NAME: &str = "local.sock";
+const SOCKET_NAME: &str = "local.sock";
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 /// How long the answer may take: a password is hashed, and the cluster has to agree.
-const ANSWER: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long no connection is taken after one could not be.
-const PAUSE: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A request to the node.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Request {
+pub(crate) enum LocalRequest {
     /// Make a user an administrator with this password.
     RecoverAdministrator { name: String, password: String },
 }
@@ -40,18 +40,18 @@ pub(crate) enum Request {
 /// The node's answer.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Answer {
+enum LocalResponse {
     Done(String),
     Refused(String),
 }
 
 /// The open socket; its file goes with it.
-pub(crate) struct Door {
+pub(crate) struct LocalSocket {
     listener: UnixListener,
     path: PathBuf,
 }
 
-impl Drop for Door {
+impl Drop for LocalSocket {
     fn drop(&mut self) {
         // Left behind, it only is in the way of the next one, which removes it.
         let _ = std::fs::remove_file(&self.path);
@@ -60,25 +60,25 @@ impl Drop for Door {
 
 /// Where the socket of a data folder is. Its path may have 107 bytes at most, and that of a data
 /// folder may be longer: the folder is named by its open file, as long as that is kept.
-fn short(data: &File) -> PathBuf {
-    let folder = Path::new("/proc/self/fd").join(data.as_raw_fd().to_string());
-    folder.join(NAME)
+fn socket_path(data_dir: &File) -> PathBuf {
+    let dir = Path::new("/proc/self/fd").join(data_dir.as_raw_fd().to_string());
+    dir.join(SOCKET_NAME)
 }
 
 /// Makes the socket in a data folder that no other process uses.
-pub(crate) fn open(data: &Path) -> std::io::Result<Door> {
-    let path = data.join(NAME);
+pub(crate) fn open(data_dir: &Path) -> std::io::Result<LocalSocket> {
+    let path = data_dir.join(SOCKET_NAME);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         // A killed process has left one.
         Ok(()) | Err(_) => {}
     }
-    let folder = File::open(data)?;
-    let listener = UnixListener::bind(short(&folder))?;
-    Ok(Door { listener, path })
+    let dir = File::open(data_dir)?;
+    let listener = UnixListener::bind(socket_path(&dir))?;
+    Ok(LocalSocket { listener, path })
 }
 
-impl Door {
+impl LocalSocket {
     /// Answers until it is dropped.
     pub(crate) async fn serve(self, node: Arc<Node>) {
         loop {
@@ -86,23 +86,23 @@ impl Door {
                 Ok((stream, _)) => {
                     let node = node.clone();
                     tokio::spawn(async move {
-                        if let Err(error) = serve_one(&node, stream).await {
+                        if let Err(error) = serve_connection(&node, stream).await {
                             tracing::warn!(%error, "a request on the local socket was not answered");
                         }
                     });
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the local socket takes no connection");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
     }
 }
 
-async fn serve_one(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::Result<()> {
+async fn serve_connection(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::Result<()> {
     let uid = stream.peer_cred()?.uid();
-    if !may_ask(uid, geteuid().as_raw()) {
+    if !is_authorized(uid, geteuid().as_raw()) {
         bail!("user {uid} of the system may ask nothing");
     }
     // The caller may have to think of a password first.
@@ -112,13 +112,13 @@ async fn serve_one(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::Result<(
     if text.is_empty() {
         return Ok(());
     }
-    let Request::RecoverAdministrator { name, password } = serde_json::from_slice(&text)?;
-    let who = Who {
+    let LocalRequest::RecoverAdministrator { name, password } = serde_json::from_slice(&text)?;
+    let who = Actor {
         user: format!("uid {uid}"),
         peer: String::new(),
         via: "local",
     };
-    let answer = match node
+    let response = match node
         .access()
         .recover_administrator(&name, &password, who)
         .await
@@ -129,23 +129,23 @@ async fn serve_one(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::Result<(
                 user = name,
                 "an administrator was made without a login"
             );
-            Answer::Done(done)
+            LocalResponse::Done(done)
         }
-        Err(why) => Answer::Refused(why),
+        Err(reason) => LocalResponse::Refused(reason),
     };
-    stream.write_all(&serde_json::to_vec(&answer)?).await?;
+    stream.write_all(&serde_json::to_vec(&response)?).await?;
     Ok(())
 }
 
 /// The node's own user and root can read and change what is stored anyway.
-fn may_ask(uid: u32, own: u32) -> bool {
-    uid == own || uid == 0
+fn is_authorized(uid: u32, own_uid: u32) -> bool {
+    uid == own_uid || uid == 0
 }
 
 /// Finds the node that runs on a data folder, or says why there is none to ask.
-pub(crate) fn connect(data: &Path) -> anyhow::Result<Connection> {
-    let shown = data.display();
-    let connected = File::open(data).and_then(|folder| Connection::connect(short(&folder)));
+pub(crate) fn connect(data_dir: &Path) -> anyhow::Result<Connection> {
+    let shown = data_dir.display();
+    let connected = File::open(data_dir).and_then(|dir| Connection::connect(socket_path(&dir)));
     match connected {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => bail!(
             "only the node's user and root may do that: run it as whoever {shown} belongs to, or with sudo"
@@ -162,16 +162,16 @@ pub(crate) fn connect(data: &Path) -> anyhow::Result<Connection> {
 }
 
 /// Returns a report of what the node has done, or why it has not.
-pub(crate) fn ask(mut node: Connection, request: &Request) -> anyhow::Result<String> {
-    node.set_read_timeout(Some(ANSWER))?;
+pub(crate) fn send_request(mut node: Connection, request: &LocalRequest) -> anyhow::Result<String> {
+    node.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     node.write_all(&serde_json::to_vec(request)?)?;
     node.shutdown(std::net::Shutdown::Write)?;
     let mut text = Vec::new();
     let read = node.read_to_end(&mut text);
     read.context("the node does not answer; its log may say why")?;
     match serde_json::from_slice(&text).context("the node has not answered; its log says why")? {
-        Answer::Done(done) => Ok(done),
-        Answer::Refused(why) => bail!(why),
+        LocalResponse::Done(done) => Ok(done),
+        LocalResponse::Refused(reason) => bail!(reason),
     }
 }
 
@@ -180,24 +180,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_socket_is_there_while_the_door_is_open() {
-        let folder = tempfile::tempdir().unwrap();
+    async fn socket_file_exists_until_dropped() {
+        let dir = tempfile::tempdir().unwrap();
         // Longer than a socket's path may be.
-        let data = folder.path().join("d".repeat(150));
-        std::fs::create_dir(&data).unwrap();
-        let nobody = connect(&data).unwrap_err().to_string();
-        assert!(nobody.contains("no node runs"), "{nobody}");
+        let data_dir = dir.path().join("d".repeat(150));
+        std::fs::create_dir(&data_dir).unwrap();
+        let error = connect(&data_dir).unwrap_err().to_string();
+        assert!(error.contains("no node runs"), "{error}");
         // The socket that a killed process has left.
-        std::mem::forget(open(&data).unwrap());
-        let door = open(&data).unwrap();
-        connect(&data).unwrap();
-        drop(door);
-        assert!(!data.join(NAME).exists());
+        std::mem::forget(open(&data_dir).unwrap());
+        let socket = open(&data_dir).unwrap();
+        connect(&data_dir).unwrap();
+        drop(socket);
+        assert!(!data_dir.join(SOCKET_NAME).exists());
     }
 
     #[test]
-    fn only_the_nodes_user_and_root_may_ask() {
-        assert!(may_ask(7, 7) && may_ask(0, 7));
-        assert!(!may_ask(8, 7) && !may_ask(7, 0));
+    fn only_node_user_and_root_are_authorized() {
+        assert!(is_authorized(7, 7) && is_authorized(0, 7));
+        assert!(!is_authorized(8, 7) && !is_authorized(7, 0));
     }
 }

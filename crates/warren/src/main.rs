@@ -18,8 +18,8 @@ mod tls;
 mod traces;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use config::File;
-use listener::Kind;
+use config::ConfigFile;
+use listener::ListenerKind;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use std::path::{Path, PathBuf};
@@ -29,10 +29,10 @@ use std::time::Duration;
 use tls::ClientTls;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
-use traces::Traces;
+use traces::TraceExporter;
 use warren_node::{
-    Certificate, Config, Files, FreeDisk, Limits, Node, NodeError, PasswordHashing, Remedy,
-    Settings, ShardLogs,
+    Certificate, Config, FreeDiskProbe, Limits, Node, NodeError, PasswordHashing, ProcessFiles,
+    RecoveryAction, Settings, ShardLogLimits,
 };
 use warren_storage::{Storage as _, StorageError};
 use warren_storage_rocksdb::RocksStorage;
@@ -86,20 +86,20 @@ enum Command {
 }
 
 /// The warning about an empty configuration file, which a failed template leaves behind.
-const SETS_NOTHING: &str = "sets nothing: this node is on its own, with the usual values";
+const EMPTY_CONFIG_WARNING: &str = "sets nothing: this node is on its own, with the usual values";
 
 /// How often the storage is asked whether it has failed.
-const LOOK_AT_STORAGE: Duration = Duration::from_millis(250);
+const STORAGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How soon a node whose storage has failed starts again, if there is room.
-const PAUSE_BEFORE_START: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The disk space that must be free for that, whatever the configuration says: enough for the
 /// storage to open.
-const ROOM_TO_START: u64 = 32 << 20;
+const RESTART_FREE_BYTES_MIN: u64 = 32 << 20;
 /// How long such a node may take to stop.
-const LAST_WORDS: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A task that panics leaves its part of the node's state broken: the node must not go on without it. The others take over.
-fn stop_on_panic() {
+fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
@@ -109,18 +109,21 @@ fn stop_on_panic() {
 
 /// Plants the bug that the environment names, if any.
 #[cfg(feature = "planted-bugs")]
-fn plant() -> Result<(), String> {
+fn enable_mutant_from_env() -> Result<(), String> {
     use warren_model::planted;
     let Ok(name) = std::env::var("WARREN_PLANTED_BUG") else {
         return Ok(());
     };
     match planted::plant(&name) {
-        Some(bug) => {
-            eprintln!("warren: WITH A PLANTED BUG: {}", bug.what());
+        Some(mutant) => {
+            eprintln!("warren: WITH A PLANTED BUG: {}", mutant.what());
             Ok(())
         }
         None => {
-            let names: Vec<&str> = planted::Bug::ALL.iter().map(|bug| bug.name()).collect();
+            let names: Vec<&str> = planted::Bug::ALL
+                .iter()
+                .map(|mutant| mutant.name())
+                .collect();
             Err(format!(
                 "no bug is called '{name}'; there are: {}",
                 names.join(", ")
@@ -130,15 +133,15 @@ fn plant() -> Result<(), String> {
 }
 
 fn main() -> ExitCode {
-    stop_on_panic();
+    abort_on_panic();
     #[cfg(feature = "planted-bugs")]
-    if let Err(error) = plant() {
+    if let Err(error) = enable_mutant_from_env() {
         return fail(EX_CONFIG, &error);
     }
     let arguments = Arguments::parse();
     let file = match &arguments.config {
-        None => Ok(File::default()),
-        Some(path) => File::load(path),
+        None => Ok(ConfigFile::default()),
+        Some(path) => ConfigFile::load(path),
     };
     let mut file = match file {
         Ok(file) => file,
@@ -148,24 +151,24 @@ fn main() -> ExitCode {
         file.node.data_dir = dir;
     }
     if let Some(path) = arguments.config.as_ref().filter(|_| arguments.check) {
-        if let Err(mistake) = check::files(&file, path) {
-            return fail(EX_CONFIG, &mistake);
+        if let Err(check_error) = check::check_config(&file, path) {
+            return fail(EX_CONFIG, &check_error);
         }
         let verdict = if file.is_empty {
-            SETS_NOTHING
+            EMPTY_CONFIG_WARNING
         } else {
             "is right"
         };
         println!("{} {verdict}", path.display());
         return ExitCode::SUCCESS;
     }
-    if let Some(Command::Manual { folder }) = &arguments.command {
-        let written = std::fs::create_dir_all(folder)
-            .and_then(|()| clap_mangen::generate_to(Arguments::command(), folder));
+    if let Some(Command::Manual { folder: dir }) = &arguments.command {
+        let written = std::fs::create_dir_all(dir)
+            .and_then(|()| clap_mangen::generate_to(Arguments::command(), dir));
         return written.map_or_else(|error| fail(EX_UNAVAILABLE, &error), |()| ExitCode::SUCCESS);
     }
     if let Some(Command::RecoverAdmin { name }) = arguments.command {
-        return match recover::administrator(&name, &file.node.data_dir) {
+        return match recover::recover_administrator(&name, &file.node.data_dir) {
             Ok(done) => {
                 println!("{done}");
                 ExitCode::SUCCESS
@@ -173,23 +176,23 @@ fn main() -> ExitCode {
             Err(error) => fail(EX_UNAVAILABLE, &format!("{error:#}")),
         };
     }
-    let traces = match Traces::of(&file, &beside(arguments.config.as_deref())) {
+    let traces = match TraceExporter::from_config(&file, &config_dir(arguments.config.as_deref())) {
         Ok(traces) => traces,
         Err(error) => return fail(EX_CONFIG, &error),
     };
     if let Err(error) = logging::start(&file, traces.as_ref()) {
         let path = file.audit.file.as_deref().unwrap_or(Path::new(""));
-        let what = format!(
+        let message = format!(
             "the audit log {} cannot be opened ({error}); check audit.file in the configuration, and its folder",
             path.display()
         );
-        return fail(EX_UNAVAILABLE, &what);
+        return fail(EX_UNAVAILABLE, &message);
     }
     if file.is_empty {
         let path = arguments.config.as_deref().unwrap_or(Path::new(""));
-        tracing::warn!(config = %path.display(), "the configuration file {SETS_NOTHING}");
+        tracing::warn!(config = %path.display(), "the configuration file {EMPTY_CONFIG_WARNING}");
     }
-    let tls = match tls(&file, arguments.config.as_deref()) {
+    let tls = match peer_tls(&file, arguments.config.as_deref()) {
         Ok(tls) => tls,
         Err(error) => return fail(EX_CONFIG, &error),
     };
@@ -236,8 +239,8 @@ fn runtimes() -> std::io::Result<(Runtime, Runtime)> {
 }
 
 async fn run(
-    file: File,
-    files: Files,
+    file: ConfigFile,
+    files: ProcessFiles,
     tls: Tls,
     client_tls: Option<Arc<ClientTls>>,
     links: Vec<Certificate>,
@@ -251,13 +254,15 @@ async fn run(
     let amqps = file.amqp.tls_listen.map(listener::bind).transpose()?;
     let https = file.http.tls_listen.map(listener::bind).transpose()?;
     private::restrict(&file.node.data_dir);
-    heal::finish(&file.node.data_dir)?;
+    heal::finish_interrupted(&file.node.data_dir)?;
     let storage = RocksStorage::open(
         &file.node.data_dir,
-        &warren_storage_rocksdb::Settings::default(),
+        &warren_storage_rocksdb::RocksSettings::default(),
     );
     let storage = match storage {
-        Err(damage @ StorageError::Corrupt { .. }) => return Err(heal_or(&file, damage)),
+        Err(corruption @ StorageError::Corrupt { .. }) => {
+            return Err(quarantine_and_restart(&file, corruption));
+        }
         opened => Arc::new(opened?),
     };
     let node = Node::start(
@@ -266,37 +271,40 @@ async fn run(
         Arc::new(TokioNetwork::default()),
         work.clone(),
     );
-    let node = match (node.await, storage.damage()) {
-        (Err(error), Some(damage)) => {
+    let node = match (node.await, storage.corruption()) {
+        (Err(error), Some(corruption)) => {
             tracing::error!(%error, "the node cannot be started");
-            return Err(heal_or(&file, damage));
+            return Err(quarantine_and_restart(&file, corruption));
         }
-        (Err(NodeError::Storage(damage @ StorageError::Corrupt { .. })), None) => {
-            return Err(heal_or(&file, damage));
+        (Err(NodeError::Storage(corruption @ StorageError::Corrupt { .. })), None) => {
+            return Err(quarantine_and_restart(&file, corruption));
         }
         (started, _) => started?,
     };
     let mut serving = JoinSet::new();
     let mut api = JoinSet::new();
     let work = &work;
-    let sealing = seal::renew_when_whole(node.clone(), file.node.data_dir.clone());
-    serving.spawn_on(sealing, work);
+    let marker_renewal = seal::renew_when_complete(node.clone(), file.node.data_dir.clone());
+    serving.spawn_on(marker_renewal, work);
     match local::open(&file.node.data_dir) {
-        Ok(door) => {
-            serving.spawn_on(door.serve(node.clone()), work);
+        Ok(socket) => {
+            serving.spawn_on(socket.serve(node.clone()), work);
         }
         Err(error) => {
             tracing::warn!(%error, "there is no socket in the data folder: `warren recover-admin` does not work on this machine");
         }
     }
-    serving.spawn_on(listener::serve(node.clone(), listener, Kind::Plain), work);
+    serving.spawn_on(
+        listener::serve(node.clone(), listener, ListenerKind::Plain),
+        work,
+    );
     api.spawn_on(warren_management::serve(node.clone(), http), work);
     match client_tls {
         None => node.set_certificates(links),
         Some(tls) => {
-            tls.tell(&node);
+            tls.report_certificates(&node);
             if let Some(amqps) = amqps {
-                let kind = Kind::Tls(tls.clone());
+                let kind = ListenerKind::Tls(tls.clone());
                 serving.spawn_on(listener::serve(node.clone(), amqps, kind), work);
             }
             if let Some(https) = https {
@@ -324,109 +332,110 @@ async fn run(
     for (protocol, address) in tls_listeners(&file) {
         tracing::info!(protocol, address, "listening with TLS");
     }
-    let end = tokio::select! {
+    let stop_reason = tokio::select! {
         signal = stop_signal() => {
             tracing::info!(signal = signal?, "stopping");
-            End::Stopped
+            StopReason::Signal
         }
-        _ = storage_failure(&node, &file) => End::Failed,
-        damage = storage_damage(&node, &file) => End::Damaged(damage),
-        remedy = older_data(&node, &file) => End::Older(remedy),
+        _ = wait_for_storage_failure(&node, &file) => StopReason::StorageFailed,
+        corruption = wait_for_corruption(&node, &file) => StopReason::Corrupt(corruption),
+        remedy = wait_for_rollback(&node, &file) => StopReason::RolledBack(remedy),
     };
     serving.abort_all();
-    match end {
-        End::Stopped => {
+    match stop_reason {
+        StopReason::Signal => {
             node.shutdown().await;
             api.abort_all();
-            seal::renew_if_whole(node, file.node.data_dir).await;
+            seal::renew_if_complete(node, file.node.data_dir).await;
             Ok(())
         }
-        End::Failed => {
+        StopReason::StorageFailed => {
             // The node may shut down in order as far as it still can; its storage cannot be trusted
             // to answer.
-            let _ = tokio::time::timeout(LAST_WORDS, node.shutdown()).await;
-            Err(start_again())
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
+            Err(restart())
         }
-        End::Damaged(damage) => {
+        StopReason::Corrupt(corruption) => {
             node.shutdown().await;
-            Err(heal_or(&file, damage))
+            Err(quarantine_and_restart(&file, corruption))
         }
-        End::Older(Remedy::SetAside) => {
+        StopReason::RolledBack(RecoveryAction::Quarantine) => {
             node.shutdown().await;
-            let set_aside = heal::set_aside(
+            let quarantined = heal::quarantine(
                 &file.node.data_dir,
                 &"this node's data is older than it was",
             );
-            Err(set_aside.err().unwrap_or_else(start_again))
+            Err(quarantined.err().unwrap_or_else(restart))
         }
-        End::Older(Remedy::StartAgain) => {
+        StopReason::RolledBack(RecoveryAction::Restart) => {
             // It may promise nothing more, and so can do nothing in order.
-            let _ = tokio::time::timeout(LAST_WORDS, node.shutdown()).await;
-            Err(start_again())
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
+            Err(restart())
         }
     }
 }
 
 /// Why a node no longer runs.
-enum End {
+enum StopReason {
     /// It was told to stop.
-    Stopped,
+    Signal,
     /// Its storage takes no more writes, and there is room for it again.
-    Failed,
+    StorageFailed,
     /// Its stored data is damaged, and the others can do without it.
-    Damaged(StorageError),
+    Corrupt(StorageError),
     /// Its stored data is older than it was.
-    Older(Remedy),
+    RolledBack(RecoveryAction),
 }
 
 /// Sets damaged data aside and starts again, to be given everything by the other nodes; returns only if that cannot be. A node that cannot start with that data asks nobody
 /// before: it takes part in nothing either way, and its new identity becomes a member only with the votes of a majority of the old ones.
-fn heal_or(file: &File, damage: StorageError) -> anyhow::Error {
+fn quarantine_and_restart(file: &ConfigFile, corruption: StorageError) -> anyhow::Error {
     if file.cluster.peers.len() < 2 {
-        return damage.into();
+        return corruption.into();
     }
-    match heal::set_aside(&file.node.data_dir, &damage) {
-        Ok(()) => start_again(),
+    match heal::quarantine(&file.node.data_dir, &corruption) {
+        Ok(()) => restart(),
         Err(error) => error,
     }
 }
 
 /// Waits until damage has been found, and the others can do without this node while it is given everything anew.
-async fn storage_damage(node: &Arc<Node>, file: &File) -> StorageError {
-    let mut said = false;
+async fn wait_for_corruption(node: &Arc<Node>, file: &ConfigFile) -> StorageError {
+    let mut logged = false;
     loop {
-        tokio::time::sleep(LOOK_AT_STORAGE).await;
-        let Some(damage) = node.storage_damage() else {
+        tokio::time::sleep(STORAGE_POLL_INTERVAL).await;
+        let Some(corruption) = node.storage_corruption() else {
             continue;
         };
-        let why_not = if file.cluster.peers.len() < 2 {
+        let resync_blocker = if file.cluster.peers.len() < 2 {
             "there is no other node to restore it from"
-        } else if heal::was_set_aside(&file.node.data_dir) {
+        } else if heal::has_quarantined_data(&file.node.data_dir) {
             "damaged data was set aside here before: look at the disk, and remove that folder"
-        } else if !node.placement().others_can_go_on().await {
+        } else if !node.placement().has_quorum_without_self().await {
             "the others cannot do without this node yet: once all are up and have caught up, it restores itself from them"
         } else {
-            return damage;
+            return corruption;
         };
-        if !std::mem::replace(&mut said, true) {
-            tracing::error!(%damage, why_not, "stored data is damaged; what is damaged is not served, and this node goes on with the rest");
+        if !std::mem::replace(&mut logged, true) {
+            tracing::error!(%corruption, resync_blocker, "stored data is damaged; what is damaged is not served, and this node goes on with the rest");
         }
     }
 }
 
 /// Waits until the node's data has turned out to be older than it was, and something can be done
 /// about it.
-async fn older_data(node: &Arc<Node>, file: &File) -> Remedy {
-    let mut said = false;
+async fn wait_for_rollback(node: &Arc<Node>, file: &ConfigFile) -> RecoveryAction {
+    let mut logged = false;
     loop {
-        tokio::time::sleep(LOOK_AT_STORAGE).await;
-        let Some(remedy) = node.remedy() else {
+        tokio::time::sleep(STORAGE_POLL_INTERVAL).await;
+        let Some(remedy) = node.recovery_action() else {
             continue;
         };
-        if remedy != Remedy::SetAside || !heal::was_set_aside(&file.node.data_dir) {
+        if remedy != RecoveryAction::Quarantine || !heal::has_quarantined_data(&file.node.data_dir)
+        {
             return remedy;
         }
-        if !std::mem::replace(&mut said, true) {
+        if !std::mem::replace(&mut logged, true) {
             tracing::error!(
                 "this node's data is older than it was, and data was set aside here before: look at the disk, and remove that folder; this node takes part in nothing until then"
             );
@@ -435,26 +444,26 @@ async fn older_data(node: &Arc<Node>, file: &File) -> Remedy {
 }
 
 /// Waits until the storage has failed and there is room for it again.
-async fn storage_failure(node: &Arc<Node>, file: &File) -> StorageError {
+async fn wait_for_storage_failure(node: &Arc<Node>, file: &ConfigFile) -> StorageError {
     let free = free_disk(file.node.data_dir.clone());
-    let needed = file.limits.disk_free_bytes_min.max(ROOM_TO_START);
+    let needed = file.limits.disk_free_bytes_min.max(RESTART_FREE_BYTES_MIN);
     let failure = loop {
-        tokio::time::sleep(LOOK_AT_STORAGE).await;
+        tokio::time::sleep(STORAGE_POLL_INTERVAL).await;
         if let Some(failure) = node.storage_failure() {
             break failure;
         }
     };
     tracing::error!(%failure, "the storage has failed: this node takes part in nothing until it can start again");
     loop {
-        tokio::time::sleep(PAUSE_BEFORE_START).await;
-        if free.ask().is_none_or(|free| free >= needed) {
+        tokio::time::sleep(RESTART_DELAY).await;
+        if free.free_bytes().is_none_or(|free| free >= needed) {
             return failure;
         }
     }
 }
 
 /// Starts this program again in this process, from what is on the disk. Returns only if that fails.
-fn start_again() -> anyhow::Error {
+fn restart() -> anyhow::Error {
     use std::os::unix::process::CommandExt;
     tracing::warn!("starting again");
     match std::env::current_exe() {
@@ -479,11 +488,11 @@ async fn stop_signal() -> std::io::Result<&'static str> {
 }
 
 /// The certificate of the links between nodes, to be watched over; nobody else has to trust the one that a node on its own makes itself.
-fn link_certificates(file: &File, config: Option<&Path>) -> Vec<Certificate> {
+fn link_certificates(file: &ConfigFile, config: Option<&Path>) -> Vec<Certificate> {
     let Some(section) = &file.tls else {
         return Vec::new();
     };
-    let path = beside(config).join(&section.certificate);
+    let path = config_dir(config).join(&section.certificate);
     let chain = CertificateDer::pem_file_iter(&path);
     // Any error in it was found when it was loaded.
     let chain: Vec<_> = chain.into_iter().flatten().flatten().collect();
@@ -492,19 +501,19 @@ fn link_certificates(file: &File, config: Option<&Path>) -> Vec<Certificate> {
 
 /// TLS for clients, where there is any.
 fn client_tls(
-    file: &File,
+    file: &ConfigFile,
     config: Option<&Path>,
     links: &[Certificate],
 ) -> anyhow::Result<Option<Arc<ClientTls>>> {
     let Some(section) = &file.client_tls else {
         return Ok(None);
     };
-    let tls = ClientTls::load(section.clone(), beside(config), links.to_vec())?;
+    let tls = ClientTls::load(section.clone(), config_dir(config), links.to_vec())?;
     Ok(Some(Arc::new(tls)))
 }
 
 /// The folder that paths in the configuration are relative to.
-fn beside(config: Option<&Path>) -> PathBuf {
+fn config_dir(config: Option<&Path>) -> PathBuf {
     config
         .and_then(Path::parent)
         .unwrap_or(Path::new(""))
@@ -512,7 +521,7 @@ fn beside(config: Option<&Path>) -> PathBuf {
 }
 
 /// Where clients connect with TLS.
-fn tls_listeners(file: &File) -> Vec<(String, String)> {
+fn tls_listeners(file: &ConfigFile) -> Vec<(String, String)> {
     let all = [
         ("amqp/ssl", file.amqp.tls_listen),
         ("https", file.http.tls_listen),
@@ -524,13 +533,13 @@ fn tls_listeners(file: &File) -> Vec<(String, String)> {
 }
 
 /// The files that this process reads and writes, to show to people.
-fn files(file: &File, config: Option<&Path>) -> Files {
+fn files(file: &ConfigFile, config: Option<&Path>) -> ProcessFiles {
     let shown = |path: &Path| {
-        let whole = std::path::absolute(path);
-        whole.as_deref().unwrap_or(path).display().to_string()
+        let absolute = std::path::absolute(path);
+        absolute.as_deref().unwrap_or(path).display().to_string()
     };
     let audit = file.audit.file.as_deref().map(shown);
-    Files {
+    ProcessFiles {
         data_dir: Some(shown(&file.node.data_dir)),
         config: config.map(shown).into_iter().collect(),
         log: std::iter::once("<stderr>".to_owned())
@@ -539,7 +548,7 @@ fn files(file: &File, config: Option<&Path>) -> Files {
     }
 }
 
-fn node_config(file: &File, files: Files, tls: Tls) -> Config {
+fn node_config(file: &ConfigFile, files: ProcessFiles, tls: Tls) -> Config {
     let address = |peer: &config::Peer| PeerAddress {
         name: peer.name.clone(),
         address: peer.address.clone(),
@@ -570,8 +579,8 @@ fn node_config(file: &File, files: Files, tls: Tls) -> Config {
         listeners: tls_listeners(file),
         files,
         peers,
-        rejoins: heal::was_set_aside(&file.node.data_dir),
-        may_be_copy: file.node.await_all_at_start || seal::is_broken(&file.node.data_dir),
+        rejoins: heal::has_quarantined_data(&file.node.data_dir),
+        may_be_restored: file.node.await_all_at_start || seal::is_copy(&file.node.data_dir),
         shards: file.cluster.shards,
         tls,
         seed: None,
@@ -592,28 +601,28 @@ fn node_config(file: &File, files: Files, tls: Tls) -> Config {
             disk_free_limit_bytes: limits.disk_free_bytes_min,
             loopback_users: limits.loopback_users.clone(),
             password_hashing: PasswordHashing::Argon2id,
-            login_failures_a_minute: limits.login_failures_per_minute,
+            login_failures_per_minute: limits.login_failures_per_minute,
             queue_write_checks: file.authorization.queue_write_checks,
             metrics_objects_max: file.http.metrics_objects_max,
-            logs: disk_bytes(&file.node.data_dir).map_or_else(ShardLogs::default, |bytes| {
-                ShardLogs::of_disk(bytes, file.cluster.shards)
+            logs: disk_bytes(&file.node.data_dir).map_or_else(ShardLogLimits::default, |bytes| {
+                ShardLogLimits::for_disk(bytes, file.cluster.shards)
             }),
         },
-        knows: warren_model::Level::NEWEST,
+        max_feature_level: warren_model::FeatureLevel::NEWEST,
         first_user: Some(("guest".into(), "guest".into())),
     }
 }
 
 /// The certificates of the links between nodes. A node on its own makes itself some: nobody else has to trust them.
-fn tls(file: &File, config: Option<&Path>) -> anyhow::Result<Tls> {
+fn peer_tls(file: &ConfigFile, config: Option<&Path>) -> anyhow::Result<Tls> {
     let Some(section) = &file.tls else {
-        return alone(&file.node.name);
+        return self_signed_tls(&file.node.name);
     };
-    let beside = beside(config);
+    let config_dir = config_dir(config);
     let tls = Tls::load(
-        beside.join(&section.certificate),
-        beside.join(&section.key),
-        beside.join(&section.ca),
+        config_dir.join(&section.certificate),
+        config_dir.join(&section.key),
+        config_dir.join(&section.ca),
     )?;
     Ok(if section.check_names {
         tls
@@ -622,7 +631,7 @@ fn tls(file: &File, config: Option<&Path>) -> anyhow::Result<Tls> {
     })
 }
 
-fn alone(name: &str) -> anyhow::Result<Tls> {
+fn self_signed_tls(name: &str) -> anyhow::Result<Tls> {
     use rcgen::{
         BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
         PKCS_ED25519,
@@ -649,15 +658,15 @@ fn alone(name: &str) -> anyhow::Result<Tls> {
 }
 
 /// The size of the disk that the data lies on.
-fn disk_bytes(folder: &Path) -> Option<u64> {
-    let disk = rustix::fs::statvfs(folder).ok()?;
+fn disk_bytes(dir: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(dir).ok()?;
     Some(disk.f_blocks * disk.f_frsize)
 }
 
 /// Free space for whoever runs the server, where the data lies.
-fn free_disk(folder: PathBuf) -> FreeDisk {
-    FreeDisk::new(move || {
-        let room = rustix::fs::statvfs(&folder).ok()?;
-        Some(room.f_bavail * room.f_frsize)
+fn free_disk(dir: PathBuf) -> FreeDiskProbe {
+    FreeDiskProbe::new(move || {
+        let stats = rustix::fs::statvfs(&dir).ok()?;
+        Some(stats.f_bavail * stats.f_frsize)
     })
 }

@@ -19,31 +19,31 @@ const STICKY: u32 = 0o1000;
 
 /// Closes a data folder and what is stored in it, if it is there, and from here on all that this
 /// process makes.
-pub(crate) fn restrict(data: &Path) {
-    let found = fs::metadata(data);
-    let closed = closed(found.as_ref().map_or(0, Metadata::mode));
+pub(crate) fn restrict(data_dir: &Path) {
+    let metadata = fs::metadata(data_dir);
+    let mask = bits_to_clear(metadata.as_ref().map_or(0, Metadata::mode));
     let before = umask(Mode::RWXG | Mode::RWXO);
-    umask(before | Mode::from_bits_truncate(closed));
-    if found.is_err() {
+    umask(before | Mode::from_bits_truncate(mask));
+    if metadata.is_err() {
         // It will be made, or whoever needs it says why it cannot be.
         return;
     }
-    let folder = data.display();
-    let mut closing = Closing::new(closed);
-    if let Err(error) = closing.data(data) {
-        tracing::warn!(%folder, %error, "other users of this machine may be able to read stored data");
+    let dir = data_dir.display();
+    let mut restrictor = Restrictor::new(mask);
+    if let Err(error) = restrictor.restrict_data_dir(data_dir) {
+        tracing::warn!(%dir, %error, "other users of this machine may be able to read stored data");
     }
-    if let Some(path) = closing.refused {
+    if let Some(path) = restrictor.first_denied {
         tracing::warn!(path = %path.display(), "others can read this, and it belongs to another user: give all that is in the data folder to the node's user");
     }
-    if closing.changed > 0 {
-        tracing::info!(%folder, changed = closing.changed, "the data folder is closed to other users of this machine");
+    if restrictor.changed > 0 {
+        tracing::info!(%dir, changed = restrictor.changed, "the data folder is closed to other users of this machine");
     }
 }
 
 /// The rights that nobody has to what is stored in a folder of this mode.
-fn closed(folder: u32) -> u32 {
-    if folder & OTHERS == 0 && folder & GROUP != 0 {
+fn bits_to_clear(dir_mode: u32) -> u32 {
+    if dir_mode & OTHERS == 0 && dir_mode & GROUP != 0 {
         OTHERS
     } else {
         GROUP | OTHERS
@@ -51,64 +51,64 @@ fn closed(folder: u32) -> u32 {
 }
 
 /// Takes rights away from files and folders.
-struct Closing {
+struct Restrictor {
     /// The rights that are taken.
-    closed: u32,
+    mask: u32,
     /// How many had any of them.
     changed: usize,
     /// The first that belongs to somebody else.
-    refused: Option<PathBuf>,
+    first_denied: Option<PathBuf>,
 }
 
-impl Closing {
-    fn new(closed: u32) -> Self {
+impl Restrictor {
+    fn new(mask: u32) -> Self {
         Self {
-            closed,
+            mask,
             changed: 0,
-            refused: None,
+            first_denied: None,
         }
     }
 
     /// Closes the stored files in a data folder, and the folder itself.
-    fn data(&mut self, data: &Path) -> Result<()> {
+    fn restrict_data_dir(&mut self, data: &Path) -> Result<()> {
         for entry in fs::read_dir(data)? {
             let entry = entry?;
             // Other files beside them are none of ours.
-            if entry.file_name().to_str().is_some_and(is_stored) {
-                self.all(&entry.path())?;
+            if entry.file_name().to_str().is_some_and(is_storage_file) {
+                self.restrict_tree(&entry.path())?;
             }
         }
-        let folder = fs::metadata(data)?;
+        let dir = fs::metadata(data)?;
         // One that is everybody's, or a container's volume, may stay open: what is in it is closed.
-        if folder.mode() & STICKY == 0 && folder.uid() == geteuid().as_raw() {
-            self.one(data, &folder)?;
+        if dir.mode() & STICKY == 0 && dir.uid() == geteuid().as_raw() {
+            self.restrict_path(data, &dir)?;
         }
         Ok(())
     }
 
     /// A file, or a folder with all that is in it.
-    fn all(&mut self, path: &Path) -> Result<()> {
-        let found = fs::symlink_metadata(path)?;
-        if found.is_symlink() {
+    fn restrict_tree(&mut self, path: &Path) -> Result<()> {
+        let metadata = fs::symlink_metadata(path)?;
+        if metadata.is_symlink() {
             return Ok(());
         }
-        self.one(path, &found)?;
-        if found.is_dir() {
+        self.restrict_path(path, &metadata)?;
+        if metadata.is_dir() {
             for entry in fs::read_dir(path)? {
-                self.all(&entry?.path())?;
+                self.restrict_tree(&entry?.path())?;
             }
         }
         Ok(())
     }
 
-    fn one(&mut self, path: &Path, found: &Metadata) -> Result<()> {
-        if found.mode() & self.closed == 0 {
+    fn restrict_path(&mut self, path: &Path, metadata: &Metadata) -> Result<()> {
+        if metadata.mode() & self.mask == 0 {
             return Ok(());
         }
-        match fs::set_permissions(path, Permissions::from_mode(found.mode() & !self.closed)) {
+        match fs::set_permissions(path, Permissions::from_mode(metadata.mode() & !self.mask)) {
             Ok(()) => self.changed += 1,
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                self.refused.get_or_insert_with(|| path.to_owned());
+                self.first_denied.get_or_insert_with(|| path.to_owned());
             }
             Err(error) => return Err(error),
         }
@@ -117,7 +117,7 @@ impl Closing {
 }
 
 /// Whether the storage, or what sets damaged data aside, makes files or folders of this name.
-fn is_stored(name: &str) -> bool {
+fn is_storage_file(name: &str) -> bool {
     const NAMES: [&str; 7] = [
         "CURRENT",
         "IDENTITY",
@@ -127,11 +127,11 @@ fn is_stored(name: &str) -> bool {
         "damaged",
         "damaged.part",
     ];
-    const BEGINNINGS: [&str; 3] = ["LOG.old.", "MANIFEST-", "OPTIONS-"];
+    const PREFIXES: [&str; 3] = ["LOG.old.", "MANIFEST-", "OPTIONS-"];
     let is_numbered = name.split_once('.').is_some_and(|(number, kind)| {
         number.parse::<u64>().is_ok() && ["sst", "log", "blob", "dbtmp"].contains(&kind)
     });
-    is_numbered || NAMES.contains(&name) || BEGINNINGS.iter().any(|with| name.starts_with(with))
+    is_numbered || NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -154,7 +154,7 @@ mod tests {
     ];
 
     /// A data folder of this mode, and in it what everybody may read.
-    fn folder(own: u32) -> tempfile::TempDir {
+    fn data_dir(own: u32) -> tempfile::TempDir {
         let data = tempfile::tempdir().unwrap();
         let path = |name| data.path().join(name);
         fs::create_dir_all(path("raft-log/more")).unwrap();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_is_closed_and_nothing_else() {
+    fn only_storage_files_are_restricted() {
         for (own, own_after, file, inner) in [
             (0o755, 0o700, 0o600, 0o700),
             (0o700, 0o700, 0o600, 0o700),
@@ -178,12 +178,12 @@ mod tests {
             (0o2750, 0o2750, 0o640, 0o750),
             (0o1777, 0o1777, 0o600, 0o700),
         ] {
-            let data = folder(own);
+            let data = data_dir(own);
             let changed = || {
-                let mut closing = Closing::new(closed(mode(data.path())));
-                closing.data(data.path()).unwrap();
-                assert_eq!(closing.refused, None);
-                closing.changed
+                let mut restrictor = Restrictor::new(bits_to_clear(mode(data.path())));
+                restrictor.restrict_data_dir(data.path()).unwrap();
+                assert_eq!(restrictor.first_denied, None);
+                restrictor.changed
             };
             assert_eq!(changed(), 6 + usize::from(own != own_after), "{own:o}");
             for name in STORED {

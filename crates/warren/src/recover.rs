@@ -1,6 +1,6 @@
 //! `warren recover-admin`: the way back in when nobody can log in any more.
 
-use crate::local::{self, Request};
+use crate::local::{self, LocalRequest};
 use anyhow::Context as _;
 use encoding_rs::{Encoding, UTF_8};
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
@@ -9,15 +9,15 @@ use std::path::Path;
 /// Makes a user an administrator through the node that runs with its data in this folder. The
 /// password is asked for, or is the first line of standard input: what stands on a command line,
 /// others can read. Returns what has been done.
-pub(crate) fn administrator(name: &str, data: &Path) -> anyhow::Result<String> {
+pub(crate) fn recover_administrator(name: &str, data_dir: &Path) -> anyhow::Result<String> {
     // Before anybody has to think of a password.
-    let node = local::connect(data)?;
-    let password = password(name).context("the password cannot be read")?;
+    let node = local::connect(data_dir)?;
+    let password = read_password(name).context("the password cannot be read")?;
     let name = name.to_owned();
-    local::ask(node, &Request::RecoverAdministrator { name, password })
+    local::send_request(node, &LocalRequest::RecoverAdministrator { name, password })
 }
 
-fn password(user: &str) -> std::io::Result<String> {
+fn read_password(user: &str) -> std::io::Result<String> {
     if std::io::stdin().is_terminal() {
         let prompt = rpassword::ConfigBuilder::new().output_writer(std::io::stderr());
         let text = format!("New password for '{user}': ");

@@ -13,48 +13,58 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 use warren_node::Node;
 
-const FILE: &str = "seal";
+const MARKER_FILE: &str = "seal";
 /// Its name until it is whole.
-const PART: &str = "seal.part";
+const PARTIAL_FILE: &str = "seal.part";
 
 /// Whether the data was copied to where it is. Not so without a seal, which earlier releases lack.
-pub(crate) fn is_broken(data: &Path) -> bool {
-    let path = data.join(FILE);
+pub(crate) fn is_copy(data_dir: &Path) -> bool {
+    let path = data_dir.join(MARKER_FILE);
     match fs::read(&path) {
-        Ok(said) => !fs::metadata(&path).is_ok_and(|file| said == birth(&file).as_bytes()),
+        Ok(recorded) => {
+            !fs::metadata(&path).is_ok_and(|file| recorded == file_identity(&file).as_bytes())
+        }
         Err(error) => error.kind() != ErrorKind::NotFound,
     }
 }
 
 /// Seals the data as soon as it has all that the node may have promised. A node that starts again
 /// before that is on a copy again.
-pub(crate) async fn renew_when_whole(node: Arc<Node>, data: PathBuf) {
-    node.metadata().data_is_whole().await;
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || renew(&data)).await {
+pub(crate) async fn renew_when_complete(node: Arc<Node>, data_dir: PathBuf) {
+    node.metadata().wait_data_complete().await;
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || renew(&data_dir)).await {
         tracing::warn!(%error, "the data folder cannot be sealed: a copy of it may not be known for one");
     }
 }
 
 /// Seals the data of a node that has stopped, unless it is still a copy that may lack something.
-pub(crate) async fn renew_if_whole(node: Arc<Node>, data: PathBuf) {
-    if node.metadata().data_is_whole().now_or_never().is_some() {
-        renew_when_whole(node, data).await;
+pub(crate) async fn renew_if_complete(node: Arc<Node>, data_dir: PathBuf) {
+    if node
+        .metadata()
+        .wait_data_complete()
+        .now_or_never()
+        .is_some()
+    {
+        renew_when_complete(node, data_dir).await;
     }
 }
 
-fn renew(data: &Path) -> Result<()> {
-    let part = data.join(PART);
+fn renew(data_dir: &Path) -> Result<()> {
+    let part = data_dir.join(PARTIAL_FILE);
     let mut file = File::create(&part)?;
-    let birth = birth(&file.metadata()?);
-    file.write_all(birth.as_bytes())?;
+    let identity = file_identity(&file.metadata()?);
+    file.write_all(identity.as_bytes())?;
     file.sync_all()?;
-    fs::rename(part, data.join(FILE))
+    fs::rename(part, data_dir.join(MARKER_FILE))
 }
 
-fn birth(file: &Metadata) -> String {
+fn file_identity(file: &Metadata) -> String {
     // Inodes come second, since those of removed files are used again at once.
-    match file.created().map(|made| made.duration_since(UNIX_EPOCH)) {
-        Ok(Ok(made)) if !made.is_zero() => format!("made {}\n", made.as_nanos()),
+    match file
+        .created()
+        .map(|created| created.duration_since(UNIX_EPOCH))
+    {
+        Ok(Ok(created)) if !created.is_zero() => format!("made {}\n", created.as_nanos()),
         Ok(_) | Err(_) => format!("inode {}\n", file.ino()),
     }
 }
@@ -65,36 +75,36 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     /// A file system's clock stands still for milliseconds.
-    fn until_time_has_passed(data: &Path) {
-        let sealed = fs::read(data.join(FILE)).unwrap();
-        let now = || birth(&tempfile::tempfile_in(data).unwrap().metadata().unwrap());
-        while now().as_bytes() == sealed {}
+    fn wait_for_clock_tick(data_dir: &Path) {
+        let marker = fs::read(data_dir.join(MARKER_FILE)).unwrap();
+        let now = || file_identity(&tempfile::tempfile_in(data_dir).unwrap().metadata().unwrap());
+        while now().as_bytes() == marker {}
     }
 
     #[test]
-    fn a_folder_that_is_moved_or_closed_is_no_copy() {
+    fn moved_or_chmodded_directory_is_not_a_copy() {
         let within = tempfile::tempdir().unwrap();
-        let [data, moved] = ["data", "moved"].map(|name| within.path().join(name));
-        fs::create_dir(&data).unwrap();
-        assert!(!is_broken(&data), "as an earlier release has left it");
-        renew(&data).unwrap();
-        until_time_has_passed(&data);
-        fs::rename(&data, &moved).unwrap();
-        fs::set_permissions(moved.join(FILE), fs::Permissions::from_mode(0o400)).unwrap();
-        assert!(!is_broken(&moved));
+        let [data_dir, moved] = ["data", "moved"].map(|name| within.path().join(name));
+        fs::create_dir(&data_dir).unwrap();
+        assert!(!is_copy(&data_dir), "as an earlier release has left it");
+        renew(&data_dir).unwrap();
+        wait_for_clock_tick(&data_dir);
+        fs::rename(&data_dir, &moved).unwrap();
+        fs::set_permissions(moved.join(MARKER_FILE), fs::Permissions::from_mode(0o400)).unwrap();
+        assert!(!is_copy(&moved));
     }
 
     #[test]
-    fn a_copy_shows_in_another_place_and_over_the_files_of_a_later_start() {
-        let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let [data, backup] = [0, 1].map(|number| folders[number].path());
-        renew(data).unwrap();
-        until_time_has_passed(data);
-        fs::copy(data.join(FILE), backup.join(FILE)).unwrap();
-        assert!(is_broken(backup));
-        renew(data).unwrap();
-        assert!(!is_broken(data));
-        fs::copy(backup.join(FILE), data.join(FILE)).unwrap();
-        assert!(is_broken(data));
+    fn copy_is_detected_elsewhere_and_when_restored_in_place() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [data_dir, backup] = [0, 1].map(|number| dirs[number].path());
+        renew(data_dir).unwrap();
+        wait_for_clock_tick(data_dir);
+        fs::copy(data_dir.join(MARKER_FILE), backup.join(MARKER_FILE)).unwrap();
+        assert!(is_copy(backup));
+        renew(data_dir).unwrap();
+        assert!(!is_copy(data_dir));
+        fs::copy(backup.join(MARKER_FILE), data_dir.join(MARKER_FILE)).unwrap();
+        assert!(is_copy(data_dir));
     }
 }

@@ -11,7 +11,7 @@ use x509_parser::x509::AttributeTypeAndValue;
 
 /// The names that are reported of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Names {
+pub struct CertificateInfo {
     /// The subject's distinguished name.
     pub subject: String,
     /// The issuer's.
@@ -23,14 +23,17 @@ pub struct Names {
 }
 
 /// Reads a certificate in DER form. None if it is none.
-pub fn read(certificate: &[u8]) -> Option<Names> {
+pub fn read(certificate: &[u8]) -> Option<CertificateInfo> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let validity = certificate.validity();
     let seconds = u64::try_from(validity.not_after.timestamp()).unwrap_or(0);
-    let (from, to) = (moment(validity.not_before), moment(validity.not_after));
-    Some(Names {
-        subject: written(certificate.subject(), Spelling::RabbitMq),
-        issuer: written(certificate.issuer(), Spelling::RabbitMq),
+    let (from, to) = (
+        format_time(validity.not_before),
+        format_time(validity.not_after),
+    );
+    Some(CertificateInfo {
+        subject: format_name(certificate.subject(), NameStyle::RabbitMq),
+        issuer: format_name(certificate.issuer(), NameStyle::RabbitMq),
         validity: format!("{from} - {to}"),
         not_after: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds),
     })
@@ -38,17 +41,20 @@ pub fn read(certificate: &[u8]) -> Option<Names> {
 
 /// The users that a certificate may log in as, the one first that RabbitMQ takes it for: another is
 /// what earlier releases made of the same name, and stands where there is no user of the first.
-pub fn users(certificate: &[u8], login_from: LoginFrom) -> Vec<String> {
+pub fn user_names(certificate: &[u8], login_from: LoginFrom) -> Vec<String> {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return Vec::new();
     };
     let subject = certificate.subject();
     let mut users: Vec<String> = match login_from {
-        LoginFrom::DistinguishedName => [Spelling::RabbitMq, Spelling::Earlier]
-            .map(|s| written(subject, s))
+        LoginFrom::DistinguishedName => [NameStyle::RabbitMq, NameStyle::Legacy]
+            .map(|s| format_name(subject, s))
             .into(),
         LoginFrom::CommonName => {
-            let all: Vec<String> = subject.iter_common_name().filter_map(text).collect();
+            let all: Vec<String> = subject
+                .iter_common_name()
+                .filter_map(decode_string)
+                .collect();
             let last = all.last().cloned();
             let joined = last.is_some().then(|| all.join(","));
             joined.into_iter().chain(last).collect()
@@ -60,16 +66,16 @@ pub fn users(certificate: &[u8], login_from: LoginFrom) -> Vec<String> {
 
 /// How a distinguished name is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Spelling {
+enum NameStyle {
     /// As RabbitMQ does.
     RabbitMq,
     /// As earlier releases did, which had other names for some kinds, and left what is beyond ASCII
     /// as it is.
-    Earlier,
+    Legacy,
 }
 
 /// RabbitMQ's names of what a distinguished name is made of; others are written as numbers.
-const KINDS: [(&str, &str); 16] = [
+const ATTRIBUTE_NAMES: [(&str, &str); 16] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.4", "SN"),
     ("2.5.4.5", "SERIALNUMBER"),
@@ -88,31 +94,31 @@ const KINDS: [(&str, &str); 16] = [
     ("1.2.840.113549.1.9.1", "EMAILADDRESS"),
 ];
 
-fn written(name: &X509Name<'_>, spelling: Spelling) -> String {
+fn format_name(name: &X509Name<'_>, style: NameStyle) -> String {
     let part = |value: &AttributeTypeAndValue<'_>| {
-        let number = value.attr_type().to_id_string();
-        let (kind, text) = match spelling {
-            Spelling::RabbitMq => {
-                let known = KINDS.iter().find(|(of, _)| *of == number);
-                (known.map(|(_, kind)| *kind), text(value))
+        let oid = value.attr_type().to_id_string();
+        let (kind, text) = match style {
+            NameStyle::RabbitMq => {
+                let known = ATTRIBUTE_NAMES.iter().find(|(of, _)| *of == oid);
+                (known.map(|(_, kind)| *kind), decode_string(value))
             }
-            Spelling::Earlier => (
+            NameStyle::Legacy => (
                 oid2abbrev(value.attr_type(), oid_registry()).ok(),
                 value.as_str().ok().map(str::to_owned),
             ),
         };
-        let kind = kind.unwrap_or(&number);
+        let kind = kind.unwrap_or(&oid);
         let text = text.map_or_else(
             || {
                 let bytes = value.as_slice().iter();
                 bytes.fold("#".to_owned(), |hex, b| format!("{hex}{b:02X}"))
             },
-            |text| escaped(&text, spelling),
+            |text| escape(&text, style),
         );
         format!("{kind}={text}")
     };
-    let parts = name.iter().map(|together| {
-        let all: Vec<String> = together.iter().map(part).collect();
+    let parts = name.iter().map(|rdn| {
+        let all: Vec<String> = rdn.iter().map(part).collect();
         all.join("+")
     });
     let mut parts: Vec<String> = parts.collect();
@@ -121,7 +127,7 @@ fn written(name: &X509Name<'_>, spelling: Spelling) -> String {
 }
 
 /// The text of any of ASN.1's string types. None if it is something else.
-fn text(value: &AttributeTypeAndValue<'_>) -> Option<String> {
+fn decode_string(value: &AttributeTypeAndValue<'_>) -> Option<String> {
     let value = value.attr_value();
     let data = value.data;
     match value.tag() {
@@ -147,7 +153,7 @@ fn text(value: &AttributeTypeAndValue<'_>) -> Option<String> {
 
 /// A character that a reader would misread gets a backslash; one that is not printable ASCII is
 /// written as bytes, and so is `~`, since RabbitMQ does it.
-fn escaped(text: &str, spelling: Spelling) -> String {
+fn escape(text: &str, style: NameStyle) -> String {
     let last = text.chars().count().saturating_sub(1);
     let mut out = String::with_capacity(text.len());
     for (i, c) in text.chars().enumerate() {
@@ -155,7 +161,7 @@ fn escaped(text: &str, spelling: Spelling) -> String {
         if at_end || matches!(c, ',' | '+' | '"' | '\\' | '<' | '>' | ';') {
             out.push('\\');
             out.push(c);
-        } else if spelling == Spelling::RabbitMq && !(' '..'~').contains(&c) {
+        } else if style == NameStyle::RabbitMq && !(' '..'~').contains(&c) {
             let mut bytes = [0; 4];
             let bytes = c.encode_utf8(&mut bytes).bytes();
             out.extend(bytes.map(|byte| format!("\\{byte:02X}")));
@@ -167,7 +173,7 @@ fn escaped(text: &str, spelling: Spelling) -> String {
 }
 
 /// As in `2030-01-31T12:00:00Z`.
-fn moment(time: ASN1Time) -> String {
+fn format_time(time: ASN1Time) -> String {
     let time = time.to_datetime();
     let (date, (hour, minute, second)) = (time.date(), time.to_hms());
     format!("{date}T{hour:02}:{minute:02}:{second:02}Z")
@@ -197,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_written_from_the_most_specific_part_on() {
+    fn distinguished_name_starts_with_most_specific_part() {
         let certificate = certificate(&[
             (DnType::CountryName, "DE".into()),
             (DnType::OrganizationName, "Rabbits, Hares + Co".into()),
@@ -212,16 +218,16 @@ mod tests {
         );
         assert!(names.not_after > SystemTime::now(), "{names:?}");
         assert_eq!(
-            users(&certificate, LoginFrom::DistinguishedName),
+            user_names(&certificate, LoginFrom::DistinguishedName),
             [names.subject]
         );
         assert_eq!(read(b"no certificate"), None);
-        assert!(users(b"no certificate", LoginFrom::DistinguishedName).is_empty());
+        assert!(user_names(b"no certificate", LoginFrom::DistinguishedName).is_empty());
     }
 
     /// Compared with what RabbitMQ's own code makes of such a certificate.
     #[test]
-    fn kinds_are_called_and_text_is_escaped_as_by_rabbitmq() {
+    fn attribute_names_and_escaping_match_rabbitmq() {
         let teletex = TeletexString::try_from("J~rg").unwrap();
         let certificate = certificate(&[
             (kind(&[2, 5, 4, 7]), "München".into()),
@@ -237,7 +243,7 @@ mod tests {
             (kind(&[1, 2, 840, 113_549, 1, 9, 1]), "j@example.com".into()),
             (DnType::CommonName, "Jörg Müller ".into()),
         ]);
-        let [now, earlier] = &users(&certificate, LoginFrom::DistinguishedName)[..] else {
+        let [now, earlier] = &user_names(&certificate, LoginFrom::DistinguishedName)[..] else {
             panic!()
         };
         assert_eq!(
@@ -248,19 +254,22 @@ mod tests {
             earlier.starts_with(r"CN=Jörg Müller\ ,Email=j@example.com,uid=jm,serialNumber=0815,"),
             "{earlier}"
         );
-        assert_eq!(users(&certificate, LoginFrom::CommonName), ["Jörg Müller "]);
+        assert_eq!(
+            user_names(&certificate, LoginFrom::CommonName),
+            ["Jörg Müller "]
+        );
     }
 
     #[test]
-    fn what_could_be_mistaken_is_escaped() {
-        for (text, written) in [
+    fn special_characters_are_escaped() {
+        for (text, expected) in [
             (" #a ", r"\ #a\ "),
             ("#", r"\#"),
             (" ", r"\ "),
             (r#"a"b\c<d>;e=f"#, r#"a\"b\\c\<d\>\;e=f"#),
             ("a\nb\u{7f}", r"a\0Ab\7F"),
         ] {
-            assert_eq!(escaped(text, Spelling::RabbitMq), written);
+            assert_eq!(escape(text, NameStyle::RabbitMq), expected);
         }
     }
 }

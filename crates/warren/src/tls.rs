@@ -4,7 +4,7 @@
 //! were read last; [`ClientTls::watch`] reads them again on SIGHUP and when they change. Connections keep what they were accepted with. Files that
 //! cannot be used change nothing: the log says why, and what was read before stays.
 
-use crate::config::{ClientTlsSection, TlsVersion, Verify};
+use crate::config::{ClientTlsSection, TlsVersion, VerifyMode};
 use crate::subject;
 use parking_lot::RwLock;
 use rustls::crypto::{CryptoProvider, ring};
@@ -25,9 +25,9 @@ use tokio_rustls::server::TlsStream;
 use warren_node::{Certificate, Node, TlsPeer};
 
 /// For the handshake; a client that does not get on with it is dropped.
-const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between looks at the files.
-const WATCH_PERIOD: Duration = Duration::from_secs(10);
+const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why the files cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -60,37 +60,37 @@ pub enum ClientTlsError {
 pub struct ClientTls {
     section: ClientTlsSection,
     /// The folder that the section's paths are relative to.
-    beside: PathBuf,
-    current: RwLock<Loaded>,
+    config_dir: PathBuf,
+    current: RwLock<LoadedTls>,
     links: Vec<Certificate>,
 }
 
 /// The files as they were read last.
 #[derive(Clone, Debug)]
-struct Loaded {
+struct LoadedTls {
     config: Arc<ServerConfig>,
     certificates: Vec<Certificate>,
-    stamps: Vec<Option<SystemTime>>,
+    modified_times: Vec<Option<SystemTime>>,
 }
 
 impl ClientTls {
     /// Reads the files of a section. `links` are the node's other certificates, to be told with these.
     pub fn load(
         section: ClientTlsSection,
-        beside: PathBuf,
+        config_dir: PathBuf,
         links: Vec<Certificate>,
     ) -> Result<Self, ClientTlsError> {
-        let current = read(&section, &beside)?;
+        let current = read(&section, &config_dir)?;
         Ok(Self {
             section,
-            beside,
+            config_dir,
             current: RwLock::new(current),
             links,
         })
     }
 
     /// Tells the node of its certificates, for health checks.
-    pub fn tell(&self, node: &Node) {
+    pub fn report_certificates(&self, node: &Node) {
         let own = self.current.read().certificates.clone();
         node.set_certificates(self.links.iter().cloned().chain(own).collect());
     }
@@ -99,7 +99,7 @@ impl ClientTls {
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let config = self.current.read().config.clone();
         let handshake = TlsAcceptor::from(config).accept(stream);
-        tokio::time::timeout(HANDSHAKE_DEADLINE, handshake)
+        tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
             .map_err(|_| {
                 io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")
@@ -122,11 +122,11 @@ impl ClientTls {
             cipher: suite.map_or(String::new(), |suite| format!("{:?}", suite.suite())),
             ..TlsPeer::default()
         };
-        let shown = connection.peer_certificates().and_then(|all| all.first());
-        if let Some(certificate) = shown
+        let presented = connection.peer_certificates().and_then(|all| all.first());
+        if let Some(certificate) = presented
             && let Some(names) = subject::read(certificate)
         {
-            let users = subject::users(certificate, self.section.login_from);
+            let users = subject::user_names(certificate, self.section.login_from);
             let known = users.iter().find(|user| is_user(user));
             peer.user = known.or(users.first()).cloned();
             peer.subject = Some(names.subject);
@@ -141,23 +141,24 @@ impl ClientTls {
         use tokio::signal::unix::{SignalKind, signal};
         let mut hangup = signal(SignalKind::hangup())?;
         loop {
-            let asked = tokio::select! {
+            let got_sighup = tokio::select! {
                 _ = hangup.recv() => true,
-                () = tokio::time::sleep(WATCH_PERIOD) => false,
+                () = tokio::time::sleep(WATCH_INTERVAL) => false,
             };
-            let before = self.current.read().stamps.clone();
-            if !asked && stamps(&self.section, &self.beside) == before {
+            let before = self.current.read().modified_times.clone();
+            if !got_sighup && modified_times(&self.section, &self.config_dir) == before {
                 continue;
             }
-            match read(&self.section, &self.beside) {
+            match read(&self.section, &self.config_dir) {
                 Ok(loaded) => {
                     *self.current.write() = loaded;
-                    self.tell(node);
+                    self.report_certificates(node);
                     tracing::info!("certificates for clients were read again");
                 }
                 Err(error) => {
                     // Said once for each change.
-                    self.current.write().stamps = stamps(&self.section, &self.beside);
+                    self.current.write().modified_times =
+                        modified_times(&self.section, &self.config_dir);
                     tracing::error!(%error, "certificates for clients cannot be read again: those read before stay in use");
                 }
             }
@@ -165,27 +166,30 @@ impl ClientTls {
     }
 }
 
-fn paths(section: &ClientTlsSection, beside: &Path) -> Vec<PathBuf> {
+fn paths(section: &ClientTlsSection, config_dir: &Path) -> Vec<PathBuf> {
     let all = [
         Some(&section.certificate),
         Some(&section.key),
         section.ca.as_ref(),
     ];
-    all.into_iter().flatten().map(|p| beside.join(p)).collect()
+    all.into_iter()
+        .flatten()
+        .map(|p| config_dir.join(p))
+        .collect()
 }
 
-fn stamps(section: &ClientTlsSection, beside: &Path) -> Vec<Option<SystemTime>> {
+fn modified_times(section: &ClientTlsSection, config_dir: &Path) -> Vec<Option<SystemTime>> {
     let modified = |path: &PathBuf| std::fs::metadata(path).and_then(|m| m.modified()).ok();
-    paths(section, beside).iter().map(modified).collect()
+    paths(section, config_dir).iter().map(modified).collect()
 }
 
-fn read(section: &ClientTlsSection, beside: &Path) -> Result<Loaded, ClientTlsError> {
+fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, ClientTlsError> {
     // Before the files: what changes meanwhile is read again.
-    let stamps = stamps(section, beside);
+    let modified_times = modified_times(section, config_dir);
     let provider = Arc::new(ring::default_provider());
-    let path = beside.join(&section.certificate);
+    let path = config_dir.join(&section.certificate);
     let chain = certificates("certificate", &path)?;
-    let key = beside.join(&section.key);
+    let key = config_dir.join(&section.key);
     let private = PrivateKeyDer::from_pem_file(&key).map_err(|error| ClientTlsError::File {
         key: "key",
         path: key,
@@ -201,12 +205,12 @@ fn read(section: &ClientTlsSection, beside: &Path) -> Result<Loaded, ClientTlsEr
     let config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)
         .map_err(ClientTlsError::Pair)?
-        .with_client_cert_verifier(verifier(section, beside, provider)?)
+        .with_client_cert_verifier(verifier(section, config_dir, provider)?)
         .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(own)));
-    Ok(Loaded {
+    Ok(LoadedTls {
         config: Arc::new(config),
         certificates: described,
-        stamps,
+        modified_times,
     })
 }
 
@@ -239,7 +243,7 @@ pub fn describe(chain: &[CertificateDer<'_>], path: &Path) -> Vec<Certificate> {
         .filter_map(|certificate| subject::read(certificate));
     known
         .map(|names| Certificate {
-            what: path.display().to_string(),
+            description: path.display().to_string(),
             subject: names.subject,
             not_after: names.not_after,
         })
@@ -248,13 +252,13 @@ pub fn describe(chain: &[CertificateDer<'_>], path: &Path) -> Vec<Certificate> {
 
 fn verifier(
     section: &ClientTlsSection,
-    beside: &Path,
+    config_dir: &Path,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, ClientTlsError> {
-    let (Some(ca), true) = (&section.ca, section.verify != Verify::None) else {
+    let (Some(ca), true) = (&section.ca, section.verify != VerifyMode::None) else {
         return Ok(Arc::new(NoClientAuth));
     };
-    let path = beside.join(ca);
+    let path = config_dir.join(ca);
     let bad = |problem: String| ClientTlsError::Authority {
         path: path.clone(),
         problem,
@@ -267,8 +271,8 @@ fn verifier(
     }
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
     let builder = match section.verify {
-        Verify::Optional => builder.allow_unauthenticated(),
-        Verify::Required | Verify::None => builder,
+        VerifyMode::Optional => builder.allow_unauthenticated(),
+        VerifyMode::Required | VerifyMode::None => builder,
     };
     builder.build().map_err(|error| bad(error.to_string()))
 }

@@ -18,7 +18,7 @@ use crate::commands::{
 pub struct Arguments {
     /// Where and as whom to ask.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionOptions,
     /// How to print the answer.
     #[arg(long, global = true, value_enum, default_value_t = Format::Table)]
     pub output: Format,
@@ -58,11 +58,11 @@ Example: warrenctl --url http://127.0.0.1:15673 cluster status";
 
 /// A time in seconds.
 pub fn seconds(text: &str) -> Result<Duration, String> {
-    let wrong = || "a number of seconds from 0.1 on".to_owned();
-    let seconds: f64 = text.parse().map_err(|_| wrong())?;
-    let duration = Duration::try_from_secs_f64(seconds).map_err(|_| wrong())?;
+    let invalid = || "a number of seconds from 0.1 on".to_owned();
+    let seconds: f64 = text.parse().map_err(|_| invalid())?;
+    let duration = Duration::try_from_secs_f64(seconds).map_err(|_| invalid())?;
     if duration < Duration::from_millis(100) {
-        return Err(wrong());
+        return Err(invalid());
     }
     Ok(duration)
 }
@@ -71,7 +71,7 @@ pub fn seconds(text: &str) -> Result<Duration, String> {
 const SUGGESTIONS_MAX: usize = 3;
 
 /// The error with the few commands that are most like what was written, the nearest first: clap names all that are somewhat like it, the nearest last.
-pub fn nearest_first(mut error: clap::Error) -> clap::Error {
+pub fn rank_suggestions(mut error: clap::Error) -> clap::Error {
     let kind = ContextKind::SuggestedSubcommand;
     if let Some(ContextValue::Strings(names)) = error.get(kind) {
         let nearest = names.iter().rev().take(SUGGESTIONS_MAX).cloned();
@@ -83,23 +83,24 @@ pub fn nearest_first(mut error: clap::Error) -> clap::Error {
 
 /// The whole command line.
 pub fn command() -> clap::Command {
-    alias::taken(Arguments::command())
+    alias::add_common_options(Arguments::command())
 }
 
 impl Arguments {
     /// The arguments on the command line.
-    pub fn of(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+    pub fn from_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
         let mut arguments = Self::from_arg_matches(matches)?;
-        arguments.alike = alias::of(matches)?;
-        let said = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
-        arguments.lone_password = said("password") && !said("user");
+        arguments.alike = alias::parse_common_options(matches)?;
+        let on_command_line =
+            |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
+        arguments.lone_password = on_command_line("password") && !on_command_line("user");
         Ok(arguments)
     }
 }
 
 /// The node that is asked, and the user that asks.
 #[derive(Debug, Clone, clap::Args)]
-pub struct Connection {
+pub struct ConnectionOptions {
     /// HTTP address of any node of the cluster [default: http://127.0.0.1:15672].
     #[arg(long, global = true, env = "WARREN_URL")]
     pub url: Option<String>,
@@ -225,7 +226,7 @@ mod tests {
     use super::*;
 
     /// The words of a command as a shell divides them, up to a comment or to where its input and output go.
-    fn words(line: &str) -> Vec<String> {
+    fn shell_words(line: &str) -> Vec<String> {
         let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
         for c in line.chars() {
             match quote {
@@ -245,14 +246,14 @@ mod tests {
     }
 
     /// Which command a line calls, by the last of its names; or why it is refused.
-    fn called(line: &str) -> Result<String, clap::Error> {
-        let matches = command().try_get_matches_from(words(line))?;
-        Arguments::of(&matches)?;
+    fn parse_verb(line: &str) -> Result<String, clap::Error> {
+        let matches = command().try_get_matches_from(shell_words(line))?;
+        Arguments::from_matches(&matches)?;
         Ok(crate::verb(&matches).to_owned())
     }
 
     #[test]
-    fn every_command_in_the_manual_is_taken() {
+    fn manual_commands_parse() {
         const PAGES: [&str; 8] = [
             include_str!("../../../README.md"),
             include_str!("../README.md"),
@@ -280,7 +281,7 @@ mod tests {
         let lines: Vec<&str> = lines.filter(|l| l.starts_with("warrenctl ")).collect();
         assert!(lines.len() > 45, "{lines:#?}");
         for line in lines {
-            if let Err(error) = called(line) {
+            if let Err(error) = parse_verb(line) {
                 use clap::error::ErrorKind;
                 // A noun alone stands for what can be done with it.
                 let names_a_noun =
@@ -291,11 +292,11 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_command_is_suggested_first_and_few_others() {
+    fn typo_suggests_closest_command_first() {
         let Err(error) = command().try_get_matches_from(["warrenctl", "list_quees"]) else {
             unreachable!("there is no such command");
         };
-        let error = nearest_first(error);
+        let error = rank_suggestions(error);
         let suggested = error.get(ContextKind::SuggestedSubcommand);
         let Some(ContextValue::Strings(names)) = suggested else {
             unreachable!("{suggested:?}");
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_described_by_itself() {
+    fn top_level_commands_have_unique_descriptions() {
         let command = command();
         let mut seen = std::collections::BTreeMap::new();
         for sub in command.get_subcommands() {
@@ -320,10 +321,10 @@ mod tests {
     }
 
     #[test]
-    fn a_password_without_a_user_is_noticed() {
+    fn password_without_user_is_detected() {
         let lone = |line: &[&str]| {
             let matches = command().try_get_matches_from(line)?;
-            Ok::<_, clap::Error>(Arguments::of(&matches)?.lone_password)
+            Ok::<_, clap::Error>(Arguments::from_matches(&matches)?.lone_password)
         };
         let declare = ["warrenctl", "user", "declare", "a"];
         let with = |more: &[&str]| lone(&[&declare, more].concat()).ok();
@@ -333,8 +334,8 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_consistent_and_every_command_has_an_example() {
-        fn leaves(
+    fn every_command_has_valid_example() {
+        fn check_leaf_commands(
             command: &clap::Command,
             path: &str,
             global: &[&clap::Id],
@@ -349,10 +350,10 @@ mod tests {
                 let examples: Vec<&str> = examples.collect();
                 assert!(!examples.is_empty(), "`{path}` has no example in its help");
                 for example in examples {
-                    let called = called(example).unwrap_or_else(|error| {
+                    let verb = parse_verb(example).unwrap_or_else(|error| {
                         panic!("the example of `{path}`, `{example}`, is refused: {error}")
                     });
-                    assert_eq!(called, command.get_name(), "`{path}`: `{example}`");
+                    assert_eq!(verb, command.get_name(), "`{path}`: `{example}`");
                 }
                 // Such an argument would take the global one's value.
                 let mut own = command.get_arguments().map(clap::Arg::get_id);
@@ -361,7 +362,7 @@ mod tests {
                 found.push(path.to_owned());
             }
             for sub in command.get_subcommands() {
-                leaves(sub, &format!("{path} {}", sub.get_name()), global, found);
+                check_leaf_commands(sub, &format!("{path} {}", sub.get_name()), global, found);
             }
         }
         let command = command();
@@ -369,7 +370,7 @@ mod tests {
         let global = command.get_arguments().filter(|a| a.is_global_set());
         let global: Vec<_> = global.map(clap::Arg::get_id).collect();
         let mut found = Vec::new();
-        leaves(&command, "warrenctl", &global, &mut found);
+        check_leaf_commands(&command, "warrenctl", &global, &mut found);
         assert!(
             found.contains(&"warrenctl routing explain".to_owned()),
             "{found:?}"

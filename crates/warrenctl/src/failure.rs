@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exit_codes_are_those_of_sysexits() {
+    fn exit_codes_match_sysexits() {
         let text = String::new;
         let codes = [
             Failure::Usage(text()),

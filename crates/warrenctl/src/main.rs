@@ -17,10 +17,12 @@ use std::process::ExitCode;
 use clap::ArgMatches;
 
 fn main() -> ExitCode {
-    let matches = cli::command().try_get_matches().map_err(cli::nearest_first);
+    let matches = cli::command()
+        .try_get_matches()
+        .map_err(cli::rank_suggestions);
     let parsed = matches.and_then(|matches| {
         let verb = verb(&matches).to_owned();
-        Ok((cli::Arguments::of(&matches)?, verb))
+        Ok((cli::Arguments::from_matches(&matches)?, verb))
     });
     let (arguments, verb) = match parsed {
         Ok(parsed) => parsed,
@@ -46,9 +48,9 @@ fn main() -> ExitCode {
 
 /// The last word of a command, which says what is done.
 fn verb(matches: &ArgMatches) -> &str {
-    let (mut name, mut at) = ("", matches);
-    while let Some((below, deeper)) = at.subcommand() {
-        (name, at) = (below, deeper);
+    let (mut name, mut current) = ("", matches);
+    while let Some((sub_name, sub_matches)) = current.subcommand() {
+        (name, current) = (sub_name, sub_matches);
     }
     name
 }

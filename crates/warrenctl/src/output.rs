@@ -13,11 +13,11 @@ use crate::cli::Format;
 use crate::failure::Failure;
 
 /// Whether whoever read the answer has gone.
-static UNREAD: AtomicBool = AtomicBool::new(false);
+static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// Whether there is nobody left to write for: what goes on until it is interrupted ends then.
-pub fn nobody_reads() -> bool {
-    UNREAD.load(Ordering::Relaxed)
+pub fn stdout_closed() -> bool {
+    STDOUT_CLOSED.load(Ordering::Relaxed)
 }
 
 /// A table that is filled row by row and then printed with its columns aligned.
@@ -39,10 +39,10 @@ impl Table {
     }
 
     /// One row a JSON object, its cells the fields that the columns name.
-    pub fn of(columns: &[&str], objects: &[Value]) -> Self {
+    pub fn from_objects(columns: &[&str], objects: &[Value]) -> Self {
         let mut table = Self::new(columns);
         for object in objects {
-            table.row(
+            table.push_row(
                 columns
                     .iter()
                     .map(|column| field(object, column).unwrap_or(&Value::Null)),
@@ -52,14 +52,17 @@ impl Table {
     }
 
     /// Adds a row; a column is aligned to the right while all its cells are numbers.
-    pub fn row<'a>(&mut self, cells: impl IntoIterator<Item = &'a Value>) {
+    pub fn push_row<'a>(&mut self, cells: impl IntoIterator<Item = &'a Value>) {
         let cells: Vec<&Value> = cells.into_iter().collect();
         for (numeric, cell) in self.numeric.iter_mut().zip(&cells) {
             *numeric &= cell.is_number();
         }
         let named = self.columns.iter().zip(cells);
-        self.rows
-            .push(named.map(|(name, value)| readable(name, value)).collect());
+        self.rows.push(
+            named
+                .map(|(name, value)| cell_with_units(name, value))
+                .collect(),
+        );
     }
 }
 
@@ -107,20 +110,20 @@ pub fn cell(value: &Value) -> String {
 }
 
 /// A field as one cell, with units where the API counts milliseconds and bytes of nodes.
-fn readable(name: &str, value: &Value) -> String {
+fn cell_with_units(name: &str, value: &Value) -> String {
     match (name, value.as_u64()) {
-        ("uptime", Some(ms)) => duration(ms),
+        ("uptime", Some(ms)) => format_duration(ms),
         (
             "mem_used" | "mem_limit" | "queued_bytes" | "queued_bytes_limit" | "disk_free"
             | "disk_free_limit",
             Some(bytes),
-        ) => size(bytes),
+        ) => format_size(bytes),
         _ => cell(value),
     }
 }
 
 /// A time by its two greatest units.
-fn duration(ms: u64) -> String {
+fn format_duration(ms: u64) -> String {
     let seconds = ms / 1000;
     let units = [
         (seconds / 86_400, "d"),
@@ -137,7 +140,7 @@ fn duration(ms: u64) -> String {
 }
 
 /// So many bytes, in the greatest unit of which there is one.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     const UNITS: [(u64, &str); 4] = [
         (1 << 40, "TiB"),
         (1 << 30, "GiB"),
@@ -159,34 +162,37 @@ fn escaped(c: char) -> Vec<char> {
 }
 
 /// Any JSON as indented text: the form of answers whose shape is a tree.
-pub fn outline(value: &Value) -> String {
+pub fn format_tree(value: &Value) -> String {
     let mut text = String::new();
-    outline_into(value, 0, &mut text);
+    write_tree(value, 0, &mut text);
     text
 }
 
-fn outline_into(value: &Value, depth: usize, text: &mut String) {
+fn write_tree(value: &Value, depth: usize, text: &mut String) {
     let indent = "  ".repeat(depth);
     match value {
         Value::Object(fields) => {
             let width = fields
                 .iter()
-                .filter(|(_, v)| is_plain(v))
+                .filter(|(_, v)| fits_in_cell(v))
                 .map(|(k, _)| k.chars().count())
                 .max()
                 .unwrap_or(0);
             for (key, field) in fields {
-                if is_plain(field) {
-                    text.push_str(&format!("{indent}{key:width$}  {}\n", readable(key, field)));
+                if fits_in_cell(field) {
+                    text.push_str(&format!(
+                        "{indent}{key:width$}  {}\n",
+                        cell_with_units(key, field)
+                    ));
                 } else {
                     text.push_str(&format!("{indent}{key}\n"));
-                    outline_into(field, depth + 1, text);
+                    write_tree(field, depth + 1, text);
                 }
             }
         }
         Value::Array(items) => match flat_columns(items) {
             Some(columns) => {
-                for line in Table::of(&columns, items).to_string().lines() {
+                for line in Table::from_objects(&columns, items).to_string().lines() {
                     text.push_str(&format!("{indent}{line}\n"));
                 }
             }
@@ -195,7 +201,7 @@ fn outline_into(value: &Value, depth: usize, text: &mut String) {
                     if number > 0 && item.is_object() {
                         text.push('\n');
                     }
-                    outline_into(item, depth, text);
+                    write_tree(item, depth, text);
                 }
             }
         },
@@ -206,7 +212,7 @@ fn outline_into(value: &Value, depth: usize, text: &mut String) {
 }
 
 /// Whether a value fits a cell: a scalar, something empty, or a list of scalars.
-fn is_plain(value: &Value) -> bool {
+fn fits_in_cell(value: &Value) -> bool {
     match value {
         Value::Array(items) => items
             .iter()
@@ -221,7 +227,7 @@ fn flat_columns(items: &[Value]) -> Option<Vec<&str>> {
     let mut columns: Vec<&str> = Vec::new();
     for item in items {
         for (key, field) in item.as_object()? {
-            if !is_plain(field) && key != "arguments" {
+            if !fits_in_cell(field) && key != "arguments" {
                 return None;
             }
             if !columns.contains(&key.as_str()) {
@@ -233,15 +239,15 @@ fn flat_columns(items: &[Value]) -> Option<Vec<&str>> {
 }
 
 /// Prints a list: `columns` are those of a table, and narrow JSON only if they were `chosen`.
-pub fn list(
+pub fn print_list(
     format: Format,
     rows: &[Value],
     columns: &[&str],
-    chosen: bool,
+    columns_selected: bool,
     headings: bool,
 ) -> Result<(), Failure> {
     let text = match format {
-        Format::Json if !chosen => format!("{:#}\n", Value::Array(rows.to_vec())),
+        Format::Json if !columns_selected => format!("{:#}\n", Value::Array(rows.to_vec())),
         Format::Json => {
             let narrowed = rows.iter().map(|row| {
                 let fields = columns.iter().map(|column| {
@@ -253,7 +259,7 @@ pub fn list(
             format!("{:#}\n", Value::Array(narrowed.collect()))
         }
         Format::Table => {
-            let table = Table::of(columns, rows).to_string();
+            let table = Table::from_objects(columns, rows).to_string();
             let headed = table.split_inclusive('\n');
             headed.skip(usize::from(!headings)).collect()
         }
@@ -270,26 +276,26 @@ pub fn field<'a>(row: &'a Value, path: &str) -> Option<&'a Value> {
 }
 
 /// The column that rows are sorted by.
-pub fn sorted_by(by: &str) -> &str {
+pub fn sort_column(by: &str) -> &str {
     by.strip_prefix('-').unwrap_or(by)
 }
 
 /// Sorts rows by a column: numbers by size, all else as it is shown. A minus turns the order round.
 pub fn sort(rows: &mut [Value], by: &str) {
-    let (reverse, column) = (by.starts_with('-'), sorted_by(by));
+    let (reverse, column) = (by.starts_with('-'), sort_column(by));
     rows.sort_by(|a, b| {
         let (a, b) = (field(a, column), field(b, column));
         let numbers = (a.and_then(Value::as_f64), b.and_then(Value::as_f64));
         let order = match numbers {
             (Some(a), Some(b)) => a.total_cmp(&b),
-            (None, None) => text(a).cmp(&text(b)),
+            (None, None) => raw_text(a).cmp(&raw_text(b)),
             (a, b) => a.is_some().cmp(&b.is_some()),
         };
         if reverse { order.reverse() } else { order }
     });
 }
 
-fn text(value: Option<&Value>) -> String {
+fn raw_text(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
         Some(Value::String(text)) => text.clone(),
@@ -313,7 +319,7 @@ fn csv(columns: &[&str], rows: &[Value], quiet: bool) -> String {
     let heading = columns.iter().map(ToString::to_string).collect();
     let mut out = if quiet { String::new() } else { line(heading) };
     for row in rows {
-        let cells = columns.iter().map(|column| text(field(row, column)));
+        let cells = columns.iter().map(|column| raw_text(field(row, column)));
         out.push_str(&line(cells.collect()));
     }
     out
@@ -329,7 +335,12 @@ fn tabs(columns: &[&str], rows: &[Value], headings: bool) -> String {
     for row in rows {
         let cells: Vec<String> = columns
             .iter()
-            .map(|column| text(field(row, column)).chars().flat_map(escaped).collect())
+            .map(|column| {
+                raw_text(field(row, column))
+                    .chars()
+                    .flat_map(escaped)
+                    .collect()
+            })
             .collect();
         out.push_str(&format!("{}\n", cells.join("\t")));
     }
@@ -357,7 +368,7 @@ pub fn print(format: Format, value: &Value, table: impl FnOnce() -> String) -> R
             }
             Value::Array(rows) => csv(&flat_columns(rows).unwrap_or_default(), rows, false),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-                format!("{}\r\n", text(Some(value)))
+                format!("{}\r\n", raw_text(Some(value)))
             }
         },
     };
@@ -370,7 +381,7 @@ pub fn write(text: &str) -> Result<(), Failure> {
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         // A reader that has seen enough, such as `head`, is no failure.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-            UNREAD.store(true, Ordering::Relaxed);
+            STDOUT_CLOSED.store(true, Ordering::Relaxed);
             Ok(())
         }
         Err(error) => Err(Failure::Output(error.to_string())),
@@ -385,12 +396,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_and_numbers_stand_to_the_right() {
+    fn table_right_aligns_numeric_columns() {
         let rows = [
             json!({"name": "a", "messages": 12000, "durable": true}),
             json!({"name": "orders", "messages": 7, "durable": false}),
         ];
-        let table = Table::of(&["name", "messages", "durable"], &rows).to_string();
+        let table = Table::from_objects(&["name", "messages", "durable"], &rows).to_string();
         assert_eq!(
             table,
             "name    messages  durable\na          12000  yes\norders         7  no\n"
@@ -398,24 +409,27 @@ mod tests {
     }
 
     #[test]
-    fn times_and_sizes_of_nodes_have_units_for_people_alone() {
+    fn units_appear_in_tables_but_not_csv() {
         let rows = [json!({"name": "n", "uptime": 11_520_000, "mem_used": 1_300_000_000})];
         let columns = ["name", "uptime", "mem_used"];
         assert_eq!(
-            Table::of(&columns, &rows).to_string(),
+            Table::from_objects(&columns, &rows).to_string(),
             "name      uptime  mem_used\nn     3 h 12 min   1.2 GiB\n"
         );
-        assert!(outline(&rows[0]).contains("3 h 12 min"));
+        assert!(format_tree(&rows[0]).contains("3 h 12 min"));
         assert!(csv(&columns, &rows, true).starts_with("n,11520000,1300000000"));
         assert_eq!(
-            [0, 59_999, 90_061_000].map(duration),
+            [0, 59_999, 90_061_000].map(format_duration),
             ["0 s", "59 s", "1 d 1 h"]
         );
-        assert_eq!([0, 1023, 1536].map(size), ["0 B", "1023 B", "1.5 KiB"]);
+        assert_eq!(
+            [0, 1023, 1536].map(format_size),
+            ["0 B", "1023 B", "1.5 KiB"]
+        );
     }
 
     #[test]
-    fn rows_are_sorted_by_number_or_text() {
+    fn rows_sort_by_number_or_text() {
         let names = |by: &str| {
             let mut rows = vec![
                 json!({"name": "b", "n": 10, "q": {"m": 1}}),
@@ -423,7 +437,7 @@ mod tests {
                 json!({"name": "c"}),
             ];
             sort(&mut rows, by);
-            let names = rows.iter().map(|row| text(row.get("name")));
+            let names = rows.iter().map(|row| raw_text(row.get("name")));
             names.collect::<Vec<_>>().concat()
         };
         assert_eq!(
@@ -433,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn csv_is_quoted_where_it_must_be() {
+    fn csv_quotes_special_characters() {
         let rows = [
             json!({"a": "x,\"y\"", "b": {"c": 1}, "d": true}),
             json!({"a": "1\n2"}),
@@ -444,15 +458,15 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_table_shows_its_columns() {
+    fn empty_table_prints_header() {
         assert_eq!(
-            Table::of(&["name", "type"], &[]).to_string(),
+            Table::from_objects(&["name", "type"], &[]).to_string(),
             "name  type\n"
         );
     }
 
     #[test]
-    fn cells_stay_on_one_line_and_nothing_is_invisible() {
+    fn cell_escapes_control_characters_and_marks_empty_values() {
         assert_eq!(cell(&json!("a\nb\u{1b}[0m")), "a\\nb\\u{1b}[0m");
         assert_eq!(cell(&json!("")), "\"\"");
         assert_eq!(cell(&Value::Null), "-");
@@ -460,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_is_outlined_with_tables_for_flat_lists() {
+    fn tree_prints_flat_lists_as_tables() {
         let tree = json!({
             "vhost": "/", "ring_epoch": 4,
             "exchanges": [
@@ -469,6 +483,6 @@ mod tests {
             ],
         });
         let expected = "vhost       /\nring_epoch  4\nexchanges\n  name  topic\n  bindings\n    routing_key  matched\n    a.#          yes\n    b            no\n\n  name      fan\n  bindings  -\n";
-        assert_eq!(outline(&tree), expected);
+        assert_eq!(format_tree(&tree), expected);
     }
 }

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use crate::cli::Connection;
+use crate::cli::ConnectionOptions;
 use crate::failure::Failure;
 use crate::text;
 
-const DEFAULT: &str = "default";
-const URL: &str = "http://127.0.0.1:15672";
+const DEFAULT_PROFILE: &str = "default";
+const DEFAULT_URL: &str = "http://127.0.0.1:15672";
 const GUEST: &str = "guest";
 
 /// The settings of a profile.
@@ -34,7 +34,7 @@ struct Profile {
 
 /// The node to ask and the login, with nothing left open.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct ApiTarget {
     /// HTTP address of a node.
     pub url: String,
     /// User name.
@@ -46,20 +46,22 @@ pub struct Target {
 }
 
 /// Puts together what the command line, the environment and a profile say.
-pub fn resolve(connection: &Connection) -> Result<Target, Failure> {
-    let profile = named(connection)?;
-    let Connection {
+pub fn resolve(connection: &ConnectionOptions) -> Result<ApiTarget, Failure> {
+    let profile = load_profile(connection)?;
+    let ConnectionOptions {
         url,
         user,
         password,
         ca,
         ..
     } = connection.clone();
-    let or = |said: Option<String>, by_profile: Option<String>, default: &str| {
-        said.or(by_profile).unwrap_or_else(|| default.to_owned())
+    let or = |explicit: Option<String>, from_profile: Option<String>, default: &str| {
+        explicit
+            .or(from_profile)
+            .unwrap_or_else(|| default.to_owned())
     };
-    Ok(Target {
-        url: or(url, profile.url, URL),
+    Ok(ApiTarget {
+        url: or(url, profile.url, DEFAULT_URL),
         user: or(user, profile.user, GUEST),
         password: or(password, profile.password, GUEST),
         ca: ca.or(profile.ca),
@@ -67,75 +69,72 @@ pub fn resolve(connection: &Connection) -> Result<Target, Failure> {
 }
 
 /// The profile that is asked for, or the default one, with its password read.
-fn named(connection: &Connection) -> Result<Profile, Failure> {
-    let wanted = connection.profile.as_deref();
-    let Some(path) = connection.profiles.clone().or_else(usual_file) else {
-        return nothing(
-            wanted,
+fn load_profile(connection: &ConnectionOptions) -> Result<Profile, Failure> {
+    let requested = connection.profile.as_deref();
+    let Some(path) = connection.profiles.clone().or_else(default_profiles_path) else {
+        return missing_profile(
+            requested,
             "neither XDG_CONFIG_HOME nor HOME says where profiles are",
         );
     };
     if !path.exists() {
-        return nothing(wanted, &format!("there is no file {}", path.display()));
+        return missing_profile(requested, &format!("there is no file {}", path.display()));
     }
     let shown = path.display();
-    let text = text::of_file(&path).map_err(|error| {
+    let text = text::read_file(&path).map_err(|error| {
         Failure::Config(format!("cannot read the profiles in {shown}: {error}"))
     })?;
     let mut all: BTreeMap<String, Profile> = toml::from_str(&text)
         .map_err(|error| Failure::Config(format!("the profiles in {shown}: {error}")))?;
-    let Some(mut profile) = all.remove(wanted.unwrap_or(DEFAULT)) else {
-        let known: Vec<&str> = all.keys().map(String::as_str).collect();
-        let why = match known.as_slice() {
+    let Some(mut profile) = all.remove(requested.unwrap_or(DEFAULT_PROFILE)) else {
+        let available: Vec<&str> = all.keys().map(String::as_str).collect();
+        let reason = match available.as_slice() {
             [] => format!("{shown} has none"),
-            known => format!("{shown} has {}", known.join(", ")),
+            available => format!("{shown} has {}", available.join(", ")),
         };
-        return nothing(wanted, &why);
+        return missing_profile(requested, &reason);
     };
     if profile.password.is_some() || all.values().any(|other| other.password.is_some()) {
-        only_ours(&path)?;
+        require_private(&path)?;
     }
-    let beside = |file: PathBuf| {
-        path.parent()
-            .map_or(file.clone(), |folder| folder.join(&file))
-    };
-    profile.ca = profile.ca.map(beside);
-    if let Some(file) = profile.password_file.take().map(beside) {
-        profile.password = Some(password_in(&file)?);
+    let resolve_path = |file: PathBuf| path.parent().map_or(file.clone(), |dir| dir.join(&file));
+    profile.ca = profile.ca.map(resolve_path);
+    if let Some(file) = profile.password_file.take().map(resolve_path) {
+        profile.password = Some(read_password_file(&file)?);
     }
     Ok(profile)
 }
 
 /// No profile: fine, unless one is asked for.
-fn nothing(wanted: Option<&str>, why: &str) -> Result<Profile, Failure> {
-    match wanted {
+fn missing_profile(requested: Option<&str>, reason: &str) -> Result<Profile, Failure> {
+    match requested {
         None => Ok(Profile::default()),
-        Some(name) => Err(Failure::Config(format!("no profile '{name}': {why}"))),
+        Some(name) => Err(Failure::Config(format!("no profile '{name}': {reason}"))),
     }
 }
 
-fn usual_file() -> Option<PathBuf> {
+fn default_profiles_path() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
-    let folder = set("XDG_CONFIG_HOME")
+    let dir = set("XDG_CONFIG_HOME")
         .map(PathBuf::from)
         .or_else(|| set("HOME").map(|home| PathBuf::from(home).join(".config")))?;
-    Some(folder.join("warren").join("profiles.toml"))
+    Some(dir.join("warren").join("profiles.toml"))
 }
 
-fn password_in(file: &Path) -> Result<String, Failure> {
-    let text = text::of_file(file).map_err(|error| {
+fn read_password_file(file: &Path) -> Result<String, Failure> {
+    let text = text::read_file(file).map_err(|error| {
         Failure::Config(format!(
             "cannot read the password in {}: {error}",
             file.display()
         ))
     })?;
-    only_ours(file)?;
+    require_private(file)?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
 /// Refuses a file with secrets that others can read.
-fn only_ours(file: &Path) -> Result<(), Failure> {
-    let mode = std::fs::metadata(file).map(|of| of.permissions().mode());
+fn require_private(file: &Path) -> Result<(), Failure> {
+    let mode = std::fs::metadata(file).map(|metadata| metadata.permissions().mode());
     match mode {
         Ok(mode) if mode & 0o077 != 0 => Err(Failure::Config(format!(
             "{} holds a password and others can read it: chmod 600 it",
@@ -151,11 +150,11 @@ mod tests {
 
     use super::*;
 
-    fn connection(folder: &Path, text: &str, profile: Option<&str>) -> Connection {
-        let path = folder.join("profiles.toml");
+    fn connection(dir: &Path, text: &str, profile: Option<&str>) -> ConnectionOptions {
+        let path = dir.join("profiles.toml");
         std::fs::write(&path, text).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
-        Connection {
+        ConnectionOptions {
             url: None,
             user: Some("said".into()),
             password: None,
@@ -166,35 +165,35 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_goes_before_the_profile_and_that_before_the_defaults() {
-        let folder = tempfile::tempdir().unwrap();
+    fn command_line_overrides_profile_and_defaults() {
+        let dir = tempfile::tempdir().unwrap();
         let text = "[default]\nurl = \"http://d:1\"\n[prod]\nurl = \"http://p:1\"\nuser = \"u\"\npassword = \"p\"\nca = \"ca.pem\"\n";
-        let prod = resolve(&connection(folder.path(), text, Some("prod"))).unwrap();
-        let expected = Target {
+        let prod = resolve(&connection(dir.path(), text, Some("prod"))).unwrap();
+        let expected = ApiTarget {
             url: "http://p:1".into(),
             user: "said".into(),
             password: "p".into(),
-            ca: Some(folder.path().join("ca.pem")),
+            ca: Some(dir.path().join("ca.pem")),
         };
         assert_eq!(prod, expected);
-        let default = resolve(&connection(folder.path(), text, None)).unwrap();
+        let default = resolve(&connection(dir.path(), text, None)).unwrap();
         assert_eq!((&*default.url, &*default.password), ("http://d:1", "guest"));
     }
 
     #[test]
-    fn what_is_wrong_with_a_profile_is_told() {
-        let folder = tempfile::tempdir().unwrap();
-        let fails = |text: &str, profile: Option<&str>, why: &str| {
-            let failure = resolve(&connection(folder.path(), text, profile)).unwrap_err();
+    fn invalid_profile_reports_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let fails = |text: &str, profile: Option<&str>, reason: &str| {
+            let failure = resolve(&connection(dir.path(), text, profile)).unwrap_err();
             assert!(
-                failure.exit_code() == 78 && failure.to_string().contains(why),
+                failure.exit_code() == 78 && failure.to_string().contains(reason),
                 "{failure}"
             );
         };
         fails("[a]\n", Some("b"), "no profile 'b'");
         fails("[default]\nurls = \"x\"\n", None, "urls");
         fails("[default]\npassword_file = \"none\"\n", None, "none");
-        let open = connection(folder.path(), "[default]\npassword = \"x\"\n", None);
+        let open = connection(dir.path(), "[default]\npassword = \"x\"\n", None);
         let path = open.profiles.clone().unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
         let failure = resolve(&open).unwrap_err();
@@ -202,21 +201,17 @@ mod tests {
     }
 
     #[test]
-    fn a_password_may_have_a_file_of_its_own() {
-        let folder = tempfile::tempdir().unwrap();
-        let secret = folder.path().join("secret");
+    fn password_is_read_from_password_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let secret = dir.path().join("secret");
         std::fs::write(&secret, "\u{feff}s3cret\n").unwrap();
         std::fs::set_permissions(&secret, std::fs::Permissions::from_mode(0o600)).unwrap();
-        let given = connection(
-            folder.path(),
-            "[default]\npassword_file = \"secret\"\n",
-            None,
-        );
+        let given = connection(dir.path(), "[default]\npassword_file = \"secret\"\n", None);
         assert_eq!(resolve(&given).unwrap().password, "s3cret");
-        let without = Connection {
-            profiles: Some(folder.path().join("none.toml")),
+        let without = ConnectionOptions {
+            profiles: Some(dir.path().join("none.toml")),
             ..given
         };
-        assert_eq!(resolve(&without).unwrap().url, URL);
+        assert_eq!(resolve(&without).unwrap().url, DEFAULT_URL);
     }
 }

@@ -7,15 +7,15 @@ use std::path::Path;
 use encoding_rs::{Encoding, UTF_8};
 
 /// The text of a file.
-pub fn of_file(path: &Path) -> io::Result<String> {
-    decoded(&std::fs::read(path)?)
+pub fn read_file(path: &Path) -> io::Result<String> {
+    decode(&std::fs::read(path)?)
 }
 
 /// The text that comes through a pipe.
-pub fn of_standard_input() -> io::Result<String> {
+pub fn read_stdin() -> io::Result<String> {
     let mut bytes = Vec::new();
     io::stdin().read_to_end(&mut bytes)?;
-    decoded(&bytes)
+    decode(&bytes)
 }
 
 /// The first line, if there is one. A program that writes it need not close its pipe.
@@ -26,18 +26,18 @@ pub fn first_line(mut input: impl BufRead) -> io::Result<Option<String>> {
     if Encoding::for_bom(&bytes).is_some_and(|(encoding, _)| encoding != UTF_8) {
         input.read_to_end(&mut bytes)?;
     }
-    let text = decoded(&bytes)?;
+    let text = decode(&bytes)?;
     Ok(text
         .lines()
         .next()
         .map(|line| line.trim_end_matches('\r').to_owned()))
 }
 
-fn decoded(bytes: &[u8]) -> io::Result<String> {
-    let (text, _, is_malformed) = UTF_8.decode(bytes);
-    if is_malformed {
-        let why = "it is no text in UTF-8 or UTF-16";
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+fn decode(bytes: &[u8]) -> io::Result<String> {
+    let (text, _, had_errors) = UTF_8.decode(bytes);
+    if had_errors {
+        let reason = "it is no text in UTF-8 or UTF-16";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     Ok(text.into_owned())
 }
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_first_line_is_what_people_see() {
+    fn first_line_strips_bom_and_line_ending() {
         for bytes in [
             b"s".as_slice(),
             b"\xef\xbb\xbfs\r\nt",
@@ -61,15 +61,15 @@ mod tests {
     }
 
     #[test]
-    fn marks_are_no_part_of_a_text() {
+    fn decode_strips_byte_order_mark() {
         for bytes in [
             b"s\xc3\xa4".as_slice(),
             b"\xef\xbb\xbfs\xc3\xa4",
             b"\xff\xfes\0\xe4\0",
             b"\xfe\xff\0s\0\xe4",
         ] {
-            assert_eq!(decoded(bytes).unwrap(), "s\u{e4}");
+            assert_eq!(decode(bytes).unwrap(), "s\u{e4}");
         }
-        assert!(decoded(b"s\xe4").is_err());
+        assert!(decode(b"s\xe4").is_err());
     }
 }

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 /// Runs `warrenctl cert generate`: exit code, standard output, standard error.
-fn generate(folder: &Path, arguments: &[&str]) -> (Option<i32>, String, String) {
+fn generate(dir: &Path, arguments: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_warrenctl"));
-    command.args(["cert", "generate", "--folder"]).arg(folder);
+    command.args(["cert", "generate", "--folder"]).arg(dir);
     let output = command.args(arguments).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (
@@ -19,44 +19,48 @@ fn generate(folder: &Path, arguments: &[&str]) -> (Option<i32>, String, String) 
 }
 
 #[test]
-fn a_ca_that_has_ended_is_replaced_and_that_is_said() {
-    let folder = tempfile::tempdir().unwrap();
+fn expired_ca_is_replaced_with_warning() {
+    let dir = tempfile::tempdir().unwrap();
     let mut parameters = CertificateParams::default();
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters.not_after = date_time_ymd(2020, 2, 3);
     let key = KeyPair::generate().unwrap();
     let ca = parameters.self_signed(&key).unwrap();
-    std::fs::write(folder.path().join("ca.pem"), ca.pem()).unwrap();
-    std::fs::write(folder.path().join("ca.key"), key.serialize_pem()).unwrap();
-    let (code, made, said) = generate(folder.path(), &["node1"]);
-    assert_eq!((code, made.lines().count()), (Some(0), 2), "{made}{said}");
-    assert!(made.starts_with("made a NEW CA, "), "{made}");
+    std::fs::write(dir.path().join("ca.pem"), ca.pem()).unwrap();
+    std::fs::write(dir.path().join("ca.key"), key.serialize_pem()).unwrap();
+    let (code, stdout, stderr) = generate(dir.path(), &["node1"]);
+    assert_eq!(
+        (code, stdout.lines().count()),
+        (Some(0), 2),
+        "{stdout}{stderr}"
+    );
+    assert!(stdout.starts_with("made a NEW CA, "), "{stdout}");
     assert!(
-        said.contains("ended on 2020-02-03") && said.contains("of all nodes and clients anew"),
-        "{said}"
+        stderr.contains("ended on 2020-02-03") && stderr.contains("of all nodes and clients anew"),
+        "{stderr}"
     );
 }
 
 #[test]
-fn a_host_that_is_asked_for_is_in_the_certificate_afterwards() {
-    let folder = tempfile::tempdir().unwrap();
-    let lines = |arguments: &[&str]| generate(folder.path(), arguments).1.lines().count();
+fn new_host_regenerates_certificate_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let lines = |arguments: &[&str]| generate(dir.path(), arguments).1.lines().count();
     assert_eq!(lines(&["node1"]), 2);
-    for word in ["made", "kept"] {
-        let (_, told, _) = generate(folder.path(), &["node1", "--host", "broker.example"]);
-        assert!(told.starts_with(word), "{told}");
+    for action in ["made", "kept"] {
+        let (_, stdout, _) = generate(dir.path(), &["node1", "--host", "broker.example"]);
+        assert!(stdout.starts_with(action), "{stdout}");
     }
 }
 
 #[test]
-fn a_clients_certificate_and_a_nodes_do_not_take_each_others_place() {
-    let folder = tempfile::tempdir().unwrap();
-    assert_eq!(generate(folder.path(), &["--client", "alice"]).0, Some(0));
-    let (code, _, said) = generate(folder.path(), &["alice"]);
+fn client_certificate_is_not_overwritten_by_node_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(generate(dir.path(), &["--client", "alice"]).0, Some(0));
+    let (code, _, stderr) = generate(dir.path(), &["alice"]);
     assert!(
-        code == Some(65) && said.contains("a client's certificate"),
-        "{said}"
+        code == Some(65) && stderr.contains("a client's certificate"),
+        "{stderr}"
     );
-    let (code, ..) = generate(folder.path(), &["--client", "bob", "--host", "x"]);
+    let (code, ..) = generate(dir.path(), &["--client", "bob", "--host", "x"]);
     assert_eq!(code, Some(64), "no host is a client's");
 }

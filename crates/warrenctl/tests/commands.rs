@@ -9,27 +9,27 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Prefix of the path, status, body.
-type Answers = Vec<(&'static str, u16, &'static str)>;
+type CannedResponses = Vec<(&'static str, u16, &'static str)>;
 
 /// A server on a free port that answers by path prefix, for as long as the test runs, and notes what it was asked.
-struct Server {
+struct MockServer {
     address: String,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
-impl Server {
+impl MockServer {
     /// `answers`: prefix of the path, status, body; `{address}` in a body becomes this server's own.
-    fn start(answers: impl Into<Answers>) -> Self {
-        Self::with_header("Warren: yes", answers)
+    fn start(responses: impl Into<CannedResponses>) -> Self {
+        Self::with_header("Warren: yes", responses)
     }
 
     /// The same, with a header in every answer.
-    fn with_header(header: &'static str, answers: impl Into<Answers>) -> Self {
-        let answers = answers.into();
+    fn with_header(header: &'static str, responses: impl Into<CannedResponses>) -> Self {
+        let responses = responses.into();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let requests = Arc::new(Mutex::new(Vec::new()));
-        let (own, log) = (address.clone(), requests.clone());
+        let (own_address, log) = (address.clone(), requests.clone());
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let mut stream = stream.unwrap();
@@ -51,11 +51,11 @@ impl Server {
                 let _ = std::io::copy(&mut reader.take(length.unwrap_or(0)), &mut std::io::sink());
                 let path = first.split(' ').nth(1).unwrap_or_default();
                 log.lock().unwrap().push(lines.join("\n"));
-                let (_, status, body) = answers
+                let (_, status, body) = responses
                     .iter()
                     .find(|(prefix, ..)| path.starts_with(prefix))
                     .unwrap_or(&("", 404, "{}"));
-                let body = body.replace("{address}", &own);
+                let body = body.replace("{address}", &own_address);
                 let _ = write!(
                     stream,
                     "HTTP/1.1 {status} X\r\n{header}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
@@ -70,7 +70,7 @@ impl Server {
         warrenctl(&[&["--url", &format!("http://{}", self.address)], arguments].concat())
     }
 
-    fn asked(&self) -> String {
+    fn request_log(&self) -> String {
         self.requests.lock().unwrap().join("\n\n")
     }
 }
@@ -93,7 +93,7 @@ const CLUSTER: &str = r#"{"cluster":"warren","leader":2,"term":3,"level":2,"appl
 
 #[test]
 fn cluster_status_shows_leader_and_nodes() {
-    let server = Server::start([("/api/cluster", 200, CLUSTER)]);
+    let server = MockServer::start([("/api/cluster", 200, CLUSTER)]);
     let output = server.run(&["cluster", "status"]);
     let shown = text(&output.stdout);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
@@ -126,17 +126,17 @@ fn cluster_status_shows_leader_and_nodes() {
     );
     assert!(
         server
-            .asked()
+            .request_log()
             .to_lowercase()
             .contains("authorization: basic z3vlc3q6z3vlc3q="),
         "{}",
-        server.asked()
+        server.request_log()
     );
 }
 
 #[test]
-fn a_node_that_would_join_with_another_ca_is_told_so() {
-    let server = Server::start([
+fn join_warns_about_untrusted_ca() {
+    let server = MockServer::start([
         ("/api/cluster-name", 200, r#"{"name":"c"}"#),
         (
             "/api/cluster",
@@ -145,28 +145,28 @@ fn a_node_that_would_join_with_another_ca_is_told_so() {
         ),
         ("/api/ring", 200, r#"{"shards":12}"#),
     ]);
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = folder.path().join("certificates");
+    let dir = tempfile::tempdir().unwrap();
+    let certificates = dir.path().join("certificates");
     let node2 = ["node2".to_owned()];
     warren_certificates::ensure(&certificates, &node2, &[]).unwrap();
-    let file = folder.path().join("node2.toml");
+    let file = dir.path().join("node2.toml");
     let to = ["--address", "127.0.0.1:2", "--out", file.to_str().unwrap()];
     let joined = server.run(&[&["cluster", "join", "node2"], &to[..]].concat());
-    let said = text(&joined.stderr);
+    let stderr = text(&joined.stderr);
     let ca = certificates.join("ca.pem");
-    assert!(joined.status.success(), "{said}");
+    assert!(joined.status.success(), "{stderr}");
     assert!(
-        said.contains(&format!(
+        stderr.contains(&format!(
             "{} is ANOTHER CA than that of 'node1'",
             ca.display()
         )),
-        "{said}"
+        "{stderr}"
     );
 }
 
 #[test]
-fn lists_take_a_virtual_host_and_print_json() {
-    let server = Server::start([(
+fn list_supports_vhost_filter_and_json() {
+    let server = MockServer::start([(
         "/api/queues/a%2Fb",
         200,
         r#"[{"vhost":"a/b","name":"q","messages":3,"node":"node1"}]"#,
@@ -186,8 +186,8 @@ fn lists_take_a_virtual_host_and_print_json() {
 }
 
 #[test]
-fn explain_encodes_what_it_asks() {
-    let server = Server::start([(
+fn explain_encodes_query_parameters() {
+    let server = MockServer::start([(
         "/api/routing/explain",
         200,
         r#"{"ring_epoch":4,"queues":[{"name":"q","node":"node1"}]}"#,
@@ -206,7 +206,7 @@ fn explain_encodes_what_it_asks() {
         text(&output.stdout),
         "ring_epoch  4\nqueues\n  name  node\n  q     node1\n"
     );
-    let asked = server.asked();
+    let requests = server.request_log();
     for part in [
         "vhost=%2F",
         "exchange=amq.topic",
@@ -214,7 +214,7 @@ fn explain_encodes_what_it_asks() {
         "header=x%3D1",
         "header=y%3Da%3Db",
     ] {
-        assert!(asked.contains(part), "{part} in {asked}");
+        assert!(requests.contains(part), "{part} in {requests}");
     }
     assert_eq!(
         server
@@ -226,9 +226,9 @@ fn explain_encodes_what_it_asks() {
     // Whose publish it is, is not who asks.
     let other = ["routing", "explain", "e", "k", "--of-user", "alice"];
     server.run(&other);
-    let asked = server.asked();
-    assert!(asked.contains("user=alice"), "{asked}");
-    assert!(!asked.contains(&base64_of("alice:guest")), "{asked}");
+    let requests = server.request_log();
+    assert!(requests.contains("user=alice"), "{requests}");
+    assert!(!requests.contains(&base64_of("alice:guest")), "{requests}");
 }
 
 fn base64_of(text: &str) -> String {
@@ -236,13 +236,16 @@ fn base64_of(text: &str) -> String {
 }
 
 #[test]
-fn digest_has_all_digests_from_the_asked_node() {
+fn digest_fetches_all_digests_through_one_node() {
     const EQUAL: &str = r#"{"nodes":[{"node":"a","applied_index":17,"digest":"abc"},{"node":"b","applied_index":17,"digest":"abc"}]}"#;
-    const SILENT: &str = r#"{"nodes":[{"node":"a","applied_index":17,"digest":"abc"},{"node":"b","error":"it is down"}]}"#;
-    for (answer, code, shown) in [(EQUAL, 0, "\"equal\": true"), (SILENT, 69, "it is down")] {
-        let server = Server::start([
+    const UNRESPONSIVE: &str = r#"{"nodes":[{"node":"a","applied_index":17,"digest":"abc"},{"node":"b","error":"it is down"}]}"#;
+    for (response, code, shown) in [
+        (EQUAL, 0, "\"equal\": true"),
+        (UNRESPONSIVE, 69, "it is down"),
+    ] {
+        let server = MockServer::start([
             ("/api/routing/digest", 200, "{}"),
-            ("/api/routing/diff", 200, answer),
+            ("/api/routing/diff", 200, response),
         ]);
         let output = server.run(&["routing", "digest", "--output", "json"]);
         assert_eq!(output.status.code(), Some(code), "{}", text(&output.stderr));
@@ -251,48 +254,54 @@ fn digest_has_all_digests_from_the_asked_node() {
 }
 
 #[test]
-fn a_node_is_not_taken_for_another_one_at_the_same_address() {
-    const APART: &str = r#"{"node":"a","members":[
+fn remote_node_with_loopback_address_is_rejected() {
+    const INDEXES_DIFFER: &str = r#"{"node":"a","members":[
         {"name":"a","address":"127.0.0.1:1","http":"{address}"},{"name":"b","address":"127.0.0.2:1","http":"{address}"}]}"#;
-    let server = Server::start([("/api/cluster", 200, APART), ("/api/health", 200, "{}")]);
+    let server = MockServer::start([
+        ("/api/cluster", 200, INDEXES_DIFFER),
+        ("/api/health", 200, "{}"),
+    ]);
     assert_eq!(server.run(&["ping", "-n", "a"]).status.code(), Some(0));
     let other = server.run(&["ping", "-n", "b"]);
     assert!(text(&other.stderr).contains("run warrenctl on 127.0.0.2"));
 }
 
 #[test]
-fn diff_shows_what_a_node_lacks_and_waits_for_equal_indices() {
+fn diff_shows_missing_objects_and_retries_on_unequal_indexes() {
     const DIFFER: &str = r#"{"equal":false,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
         {"node":"node2","applied_index":17,"digest":"abd","error":null}],
         "differences":[{"kind":"binding","object":{"source":"e"},"present_on":["node1"],"absent_on":["node2"]}]}"#;
-    const APART: &str = r#"{"equal":null,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
+    const INDEXES_DIFFER: &str = r#"{"equal":null,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
         {"node":"node2","applied_index":18,"digest":"abd","error":null}],"differences":[]}"#;
-    const SILENT: &str = r#"{"equal":null,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
+    const UNRESPONSIVE: &str = r#"{"equal":null,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
         {"node":"node2","applied_index":null,"digest":null,"error":"it is down"}],"differences":[]}"#;
-    for (answer, code, shown, asked) in [
+    for (response, code, shown, expected_requests) in [
         (DIFFER, 70, "node1       node2", 1..=1),
-        (APART, 69, "no node has", 2..=30),
-        (SILENT, 69, "it is down", 1..=1),
+        (INDEXES_DIFFER, 69, "no node has", 2..=30),
+        (UNRESPONSIVE, 69, "it is down", 1..=1),
     ] {
-        let server = Server::start([
-            ("/api/routing/diff", 200, answer),
+        let server = MockServer::start([
+            ("/api/routing/diff", 200, response),
             ("/api/routing/digest", 200, "{}"),
         ]);
         let output = server.run(&["routing", "diff", "--wait", "1"]);
         let table = text(&output.stdout);
         assert_eq!(output.status.code(), Some(code), "{table}");
         assert!(table.contains(shown), "{table}");
-        let times = server.asked().matches("GET /api/routing/diff").count();
-        assert!(asked.contains(&times), "{times}");
+        let times = server
+            .request_log()
+            .matches("GET /api/routing/diff")
+            .count();
+        assert!(expected_requests.contains(&times), "{times}");
     }
 }
 
 #[test]
-fn a_long_import_says_that_it_goes_on() {
+fn slow_import_prints_progress() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("d.json");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("d.json");
     std::fs::write(&file, "{}").unwrap();
     let node = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
@@ -311,49 +320,49 @@ fn a_long_import_says_that_it_goes_on() {
     let file = file.to_str().unwrap();
     let output = warrenctl(&["--url", &url, "definitions", "import", file, "--yes"]);
     node.join().unwrap();
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(0), "{said}");
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(0), "{stderr}");
     assert!(
-        said.contains("importing the definitions in") && said.contains("2 s so far"),
-        "{said}"
+        stderr.contains("importing the definitions in") && stderr.contains("2 s so far"),
+        "{stderr}"
     );
 }
 
 /// An address that takes connections and never answers, as a node that is stopped with SIGSTOP does.
-fn hanging() -> (TcpListener, String) {
+fn hung_listener() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     (listener, address)
 }
 
 #[test]
-fn a_node_that_hangs_costs_its_deadline_and_no_more() {
-    let (_held, address) = hanging();
+fn request_to_hung_node_times_out() {
+    let (_listener, address) = hung_listener();
     let url = format!("http://{address}");
-    let begun = Instant::now();
+    let started = Instant::now();
     let output = warrenctl(&["--url", &url, "queue", "list"]);
-    let took = begun.elapsed();
+    let took = started.elapsed();
     assert_eq!(output.status.code(), Some(69));
     assert!(took < Duration::from_millis(3500), "{took:?}");
-    let said = text(&output.stderr);
+    let stderr = text(&output.stderr);
     assert!(
-        said.contains("did not answer within 2.3 s") && said.contains("--deadline"),
-        "{said}"
+        stderr.contains("did not answer within 2.3 s") && stderr.contains("--deadline"),
+        "{stderr}"
     );
     // Changes have more time, unless the command line says otherwise.
     for arguments in [["vhost", "list"], ["vhost", "declare"]] {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut all = vec!["--url", &url, "--deadline", "0.2"];
         all.extend(arguments);
         all.extend((arguments[1] == "declare").then_some("v"));
         assert_eq!(warrenctl(&all).status.code(), Some(69));
-        assert!(begun.elapsed() < Duration::from_secs(2), "{arguments:?}");
+        assert!(started.elapsed() < Duration::from_secs(2), "{arguments:?}");
     }
 }
 
 #[test]
-fn exit_codes_say_what_went_wrong() {
-    let server = Server::start([
+fn exit_code_identifies_failure() {
+    let server = MockServer::start([
         (
             "/api/cluster",
             401,
@@ -372,7 +381,7 @@ fn exit_codes_say_what_went_wrong() {
         (&["binding", "list"], 76, "did not answer with a list"),
         (&["binding", "list", "--bogus"], 64, "--bogus"),
     ];
-    for (arguments, code, words) in cases {
+    for (arguments, code, expected) in cases {
         let output = server.run(arguments);
         assert_eq!(
             output.status.code(),
@@ -381,7 +390,7 @@ fn exit_codes_say_what_went_wrong() {
             text(&output.stderr)
         );
         assert!(
-            text(&output.stderr).contains(words),
+            text(&output.stderr).contains(expected),
             "{arguments:?}: {}",
             text(&output.stderr)
         );
@@ -389,9 +398,9 @@ fn exit_codes_say_what_went_wrong() {
 }
 
 #[test]
-fn what_has_no_effect_is_told_of_every_declaration() {
-    let idle = "warren-without-effect: x-max-length,x-max-lenght";
-    let server = Server::with_header(idle, [("/api/", 200, "{}")]);
+fn declarations_warn_about_arguments_without_effect() {
+    let header = "warren-without-effect: x-max-length,x-max-lenght";
+    let server = MockServer::with_header(header, [("/api/", 200, "{}")]);
     let declarations: [&[&str]; 6] = [
         &["queue", "declare", "q", "--argument", "x-max-length=1"],
         &["exchange", "declare", "e", "--argument", "a=1"],
@@ -408,24 +417,24 @@ fn what_has_no_effect_is_told_of_every_declaration() {
         &["set_policy", "p", "a", "{}"],
         &["set_operator_policy", "p", "a", "{}"],
     ];
-    let told = "without effect here: x-max-length, x-max-lenght\n";
+    let warning = "without effect here: x-max-length, x-max-lenght\n";
     for declaration in declarations {
         let output = server.run(declaration);
         assert_eq!(output.status.code(), Some(0), "{declaration:?}");
-        let said = text(&output.stderr);
-        assert!(said.ends_with(told), "{declaration:?}: {said}");
+        let stderr = text(&output.stderr);
+        assert!(stderr.ends_with(warning), "{declaration:?}: {stderr}");
         let quiet = server.run(&[declaration, &["--quiet"]].concat());
         assert_eq!(text(&quiet.stderr), "", "{declaration:?}");
     }
-    let all_well = Server::start([("/api/", 200, "{}")]);
-    let said = text(&all_well.run(declarations[0]).stderr);
-    assert_eq!(said, "queue 'q' is declared\n");
+    let plain_server = MockServer::start([("/api/", 200, "{}")]);
+    let stderr = text(&plain_server.run(declarations[0]).stderr);
+    assert_eq!(stderr, "queue 'q' is declared\n");
 }
 
 #[test]
-fn a_refused_login_is_told_with_what_may_have_been_meant() {
+fn failed_login_hints_at_intended_password_option() {
     let refusal = r#"{"error":"not_authorised","reason":"Login failed"}"#;
-    let server = Server::start([("/api/", 401, refusal)]);
+    let server = MockServer::start([("/api/", 401, refusal)]);
     let login = "set --user and --password";
     let cases: [(&[&str], &str); 5] = [
         (
@@ -443,17 +452,17 @@ fn a_refused_login_is_told_with_what_may_have_been_meant() {
         (&["user", "declare", "n", "--new-password", "x"], login),
         (&["user", "list", "--password", "x"], login),
     ];
-    for (arguments, words) in cases {
+    for (arguments, expected) in cases {
         let output = server.run(arguments);
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(77), "{arguments:?}: {said}");
-        assert!(said.contains(words), "{arguments:?}: {said}");
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(77), "{arguments:?}: {stderr}");
+        assert!(stderr.contains(expected), "{arguments:?}: {stderr}");
     }
 }
 
 #[test]
-fn the_default_exchange_has_a_name_in_paths() {
-    let server = Server::start([("/api/", 200, r#"{"routed":true}"#)]);
+fn default_exchange_is_amq_default_in_paths() {
+    let server = MockServer::start([("/api/", 200, r#"{"routed":true}"#)]);
     let commands: [&[&str]; 4] = [
         &[
             "message",
@@ -473,22 +482,22 @@ fn the_default_exchange_has_a_name_in_paths() {
         let output = server.run(command);
         assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     }
-    let asked = server.asked();
+    let requests = server.request_log();
     for path in [
         "/api/exchanges/%2F/amq.default/publish ",
         "/api/exchanges/%2F/amq.default ",
         "/api/bindings/%2F/e/amq.default/q/q ",
         "/api/bindings/%2F/e/e/e/amq.default ",
     ] {
-        assert!(asked.contains(path), "{path} in {asked}");
+        assert!(requests.contains(path), "{path} in {requests}");
     }
 }
 
 #[test]
-fn only_limits_that_were_there_are_said_to_be_gone() {
+fn set_vhost_limits_reports_only_existing_limits_as_removed() {
     let limits = r#"[{"vhost":"shop","value":{"max-queues":5}}]"#;
-    let server = Server::start([("/api/vhost-limits/shop", 200, limits)]);
-    let said = |limits| {
+    let server = MockServer::start([("/api/vhost-limits/shop", 200, limits)]);
+    let stderr = |limits| {
         text(
             &server
                 .run(&["set_vhost_limits", "-p", "shop", limits])
@@ -496,19 +505,19 @@ fn only_limits_that_were_there_are_said_to_be_gone() {
         )
     };
     assert_eq!(
-        said(r#"{"max-queues":2}"#),
+        stderr(r#"{"max-queues":2}"#),
         "max-queues of vhost 'shop' is 2\n"
     );
     assert_eq!(
-        said(r#"{"max-connections":2}"#),
+        stderr(r#"{"max-connections":2}"#),
         "max-queues of vhost 'shop' is gone\nmax-connections of vhost 'shop' is 2\n"
     );
 }
 
 #[test]
-fn nodes_are_listed_by_name() {
+fn node_list_is_sorted_by_name() {
     let nodes = r#"[{"name":"b","uptime":11520000,"mem_used":1300000000},{"name":"a"}]"#;
-    let server = Server::start([("/api/nodes", 200, nodes)]);
+    let server = MockServer::start([("/api/nodes", 200, nodes)]);
     let shown = text(&server.run(&["node", "list"]).stdout);
     let names: Vec<&str> = shown.lines().filter_map(|l| l.split(' ').next()).collect();
     assert_eq!(names, ["name", "a", "b"], "{shown}");
@@ -524,22 +533,22 @@ fn nodes_are_listed_by_name() {
 }
 
 #[test]
-fn lists_are_left_out_of_an_import_with_an_option() {
+fn import_error_suggests_ignore_flag() {
     let refusal = r#"{"error":"bad_request","reason":"there is no equivalent here of: a; to import the rest, add ?ignore=a"}"#;
-    let server = Server::start([("/api/definitions", 400, refusal)]);
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("d.json");
+    let server = MockServer::start([("/api/definitions", 400, refusal)]);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("d.json");
     std::fs::write(&file, "{}").unwrap();
     let output = server.run(&["import_definitions", file.to_str().unwrap()]);
-    let said = text(&output.stderr);
+    let stderr = text(&output.stderr);
     assert!(
-        said.contains("--ignore a") && !said.contains("?ignore"),
-        "{said}"
+        stderr.contains("--ignore a") && !stderr.contains("?ignore"),
+        "{stderr}"
     );
 }
 
 #[test]
-fn an_address_without_a_node_is_unavailable_and_a_bad_one_is_configuration() {
+fn closed_port_exits_69_and_missing_ca_exits_78() {
     // A port that was just free and is closed again.
     let address = TcpListener::bind("127.0.0.1:0")
         .unwrap()

@@ -10,12 +10,12 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::packages::{self, Need};
+use crate::packages::{self, Requirement};
 use crate::repository::Repository;
-use crate::run::{self, EX_USAGE, Stop};
+use crate::run::{self, EX_USAGE, ExitError};
 
 /// The packages' files, within the work folder.
-const TREE: &str = "debian/warren";
+const STAGING_TREE: &str = "debian/warren";
 const CONFIGURATION: &str = "etc/warren/warren.toml";
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "usr/share/bash-completion/completions/warrenctl"),
@@ -38,54 +38,54 @@ pub struct Arguments {
 }
 
 /// The tools that packages are built with.
-pub fn need() -> Need {
-    Need::program("dpkg-shlibdeps", "dpkg-dev", "Debian's tools for packages")
+pub fn requirement() -> Requirement {
+    Requirement::program("dpkg-shlibdeps", "dpkg-dev", "Debian's tools for packages")
 }
 
 /// Builds both packages.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let (repository, version) = (Repository::find()?, &arguments.version);
-    packages::ensure(&[need()])?;
-    if run::quietly("dpkg", &["--validate-version", "--", version]).is_none() {
+    packages::ensure(&[requirement()])?;
+    if run::capture("dpkg", &["--validate-version", "--", version]).is_none() {
         let text = format!("'{version}' is no version of a Debian package, as 1.2.3 is");
-        return Err(Stop::error(EX_USAGE, text));
+        return Err(ExitError::error(EX_USAGE, text));
     }
     if arguments.binaries.is_none() {
         repository.build()?;
     }
     let binaries = arguments.binaries.as_ref().unwrap_or(&repository.binaries);
-    let usual = repository.target().join("dist");
-    let out = std::path::absolute(arguments.out.as_ref().unwrap_or(&usual))?;
+    let default_out = repository.target().join("dist");
+    let out = std::path::absolute(arguments.out.as_ref().unwrap_or(&default_out))?;
     fs::create_dir_all(&out).with_context(|| format!("cannot make {}", out.display()))?;
     let architecture =
-        run::quietly("dpkg", &["--print-architecture"]).context("dpkg names no architecture")?;
-    let named = |kind| out.join(format!("warren_{version}_{architecture}.{kind}"));
-    let (archive, deb) = (named("tar.gz"), named("deb"));
+        run::capture("dpkg", &["--print-architecture"]).context("dpkg names no architecture")?;
+    let output_path = |kind| out.join(format!("warren_{version}_{architecture}.{kind}"));
+    let (archive, deb) = (output_path("tar.gz"), output_path("deb"));
 
     let work = tempfile::tempdir_in(&out)?;
-    let tree = work.path().join(TREE);
-    lay_out(&repository, binaries, &tree)?;
+    let tree = work.path().join(STAGING_TREE);
+    stage_files(&repository, binaries, &tree)?;
     let mut tar = Command::new("tar");
     tar.args(["--owner=root:0", "--group=root:0", "--sort=name", "-czf"]);
-    run::visibly(tar.arg(&archive).arg(".").current_dir(&tree))?;
+    run::execute(tar.arg(&archive).arg(".").current_dir(&tree))?;
     build_deb(&repository, work.path(), version, &deb)?;
     println!("{}\n{}", deb.display(), archive.display());
     Ok(())
 }
 
-fn lay_out(repository: &Repository, binaries: &Path, tree: &Path) -> Result<()> {
+fn stage_files(repository: &Repository, binaries: &Path, tree: &Path) -> Result<()> {
     let (sources, manual) = (repository.cluster_config(), tree.join("usr/share/man/man1"));
     for name in ["warren", "warrenctl"] {
         let program = tree.join("usr/bin").join(name);
         copy(&binaries.join(name), &program)?;
-        run::visibly(Command::new("strip").arg(&program))?;
-        run::visibly(Command::new(&program).arg("manual").arg(&manual))?;
+        run::execute(Command::new("strip").arg(&program))?;
+        run::execute(Command::new(&program).arg("manual").arg(&manual))?;
     }
-    run::visibly(Command::new("gzip").arg("-9nr").arg(&manual))?;
+    run::execute(Command::new("gzip").arg("-9nr").arg(&manual))?;
     for (shell, path) in COMPLETIONS {
-        let file = fs::File::create(with_folder(&tree.join(path))?)?;
+        let file = fs::File::create(with_parent_dir(&tree.join(path))?)?;
         let mut warrenctl = Command::new(tree.join("usr/bin/warrenctl"));
-        run::visibly(warrenctl.args(["completions", shell]).stdout(file))?;
+        run::execute(warrenctl.args(["completions", shell]).stdout(file))?;
     }
     for (from, to) in [
         ("package/warren.toml", CONFIGURATION),
@@ -107,7 +107,7 @@ fn lay_out(repository: &Repository, binaries: &Path, tree: &Path) -> Result<()> 
 
 fn build_deb(repository: &Repository, work: &Path, version: &str, deb: &Path) -> Result<()> {
     let sources = repository.cluster_config().join("package");
-    let control = work.join(TREE).join("DEBIAN");
+    let control = work.join(STAGING_TREE).join("DEBIAN");
     for script in ["postinst", "prerm", "postrm"] {
         copy(&sources.join(script), &control.join(script))?;
     }
@@ -123,33 +123,40 @@ fn build_deb(repository: &Repository, work: &Path, version: &str, deb: &Path) ->
         command.current_dir(work);
         command
     };
-    let programs = ["warren", "warrenctl"].map(|name| format!("{TREE}/usr/bin/{name}"));
-    run::visibly(tool("dpkg-shlibdeps").args(programs))?;
-    run::visibly(tool("dpkg-gencontrol").arg(format!("-P{TREE}")))?;
+    let programs = ["warren", "warrenctl"].map(|name| format!("{STAGING_TREE}/usr/bin/{name}"));
+    run::execute(tool("dpkg-shlibdeps").args(programs))?;
+    run::execute(tool("dpkg-gencontrol").arg(format!("-P{STAGING_TREE}")))?;
     set_modes(&control)?;
-    run::visibly(
+    run::execute(
         tool("dpkg-deb")
-            .args(["--root-owner-group", "-Zgzip", "-z6", "--build", TREE])
+            .args([
+                "--root-owner-group",
+                "-Zgzip",
+                "-z6",
+                "--build",
+                STAGING_TREE,
+            ])
             .arg(deb),
     )
 }
 
 /// Makes the modes the same under any umask.
-fn set_modes(folder: &Path) -> Result<()> {
-    run::visibly(
+fn set_modes(directory: &Path) -> Result<()> {
+    run::execute(
         Command::new("chmod")
             .args(["-R", "u=rwX,go=rX,g-s"])
-            .arg(folder),
+            .arg(directory),
     )
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::copy(from, with_folder(to)?).with_context(|| format!("cannot copy {}", from.display()))?;
+    fs::copy(from, with_parent_dir(to)?)
+        .with_context(|| format!("cannot copy {}", from.display()))?;
     Ok(())
 }
 
 /// Makes the folder that a file is to lie in.
-fn with_folder(file: &Path) -> Result<&Path> {
+fn with_parent_dir(file: &Path) -> Result<&Path> {
     file.parent().map(fs::create_dir_all).transpose()?;
     Ok(file)
 }

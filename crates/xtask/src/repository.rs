@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result};
 
-use crate::run::{self, EX_DATA, Stop};
+use crate::run::{self, EX_DATA, ExitError};
 use crate::toolchain;
 
 /// Cargo's arguments that choose the release binaries.
-const SHIPPED: [&str; 9] = [
+const RELEASE_PACKAGES: [&str; 9] = [
     "--release",
     "--package",
     "warren",
@@ -22,8 +22,8 @@ const SHIPPED: [&str; 9] = [
     "warren-crash",
 ];
 
-/// These choose the simulator beside [`SHIPPED`], so that it shares most dependencies with those.
-const SIMULATOR: [&str; 4] = [
+/// These choose the simulator beside [`RELEASE_PACKAGES`], so that it shares most dependencies with those.
+const SIMULATOR_PACKAGE: [&str; 4] = [
     "--package",
     "warren-simulations",
     "--features",
@@ -32,14 +32,14 @@ const SIMULATOR: [&str; 4] = [
 
 /// Bugs can be planted in all that tests are compiled from, which none is unless a test asks for
 /// it.
-const PLANTED: &str = "warren/planted-bugs,warren-simulations/planted-bugs";
+const MUTANT_FEATURES: &str = "warren/planted-bugs,warren-simulations/planted-bugs";
 
 /// Cargo's arguments that choose what tests are compiled from: all but the pure crates, which have
 /// a step of their own. With another choice cargo would give dependencies other features, and
 /// compile half of them anew.
-fn tested() -> impl Iterator<Item = &'static str> {
+fn test_packages() -> impl Iterator<Item = &'static str> {
     let others = crate::checks::pure_packages("--exclude");
-    ["--workspace", "--features", PLANTED]
+    ["--workspace", "--features", MUTANT_FEATURES]
         .into_iter()
         .chain(others)
 }
@@ -67,12 +67,12 @@ impl Repository {
                 here.display(),
                 program.display()
             );
-            return Err(Stop::error(EX_DATA, text));
+            return Err(ExitError::error(EX_DATA, text));
         };
         // xtask runs from the target folder itself, wherever CARGO_TARGET_DIR puts that.
         let target = program
             .parent()
-            .filter(|folder| folder.ends_with("release") || folder.ends_with("debug"))
+            .filter(|directory| directory.ends_with("release") || directory.ends_with("debug"))
             .and_then(Path::parent)
             .map_or_else(|| root.join("target"), Path::to_path_buf);
         Ok(Self {
@@ -115,23 +115,23 @@ impl Repository {
         // Asked again, cargo would wait for the simulator, which is compiled in the same folder meanwhile.
         static BUILT: AtomicBool = AtomicBool::new(false);
         if !BUILT.load(Ordering::Relaxed) {
-            run::visibly(self.compiler(&["build"])?.args(SHIPPED))?;
+            run::execute(self.compiler(&["build"])?.args(RELEASE_PACKAGES))?;
             BUILT.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// Builds one of the release binaries of another checkout, into that checkout's target folder.
-    pub fn build_at(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
+    pub fn build_in_checkout(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
         let target = checkout.join("target");
         let mut cargo = self.compiler_into(&target, &["build"])?;
-        cargo.args(unoptimised(checkout, "release")?);
-        cargo.args(SHIPPED).args(["--bin", program]);
+        cargo.args(unoptimised_args(checkout, "release")?);
+        cargo.args(RELEASE_PACKAGES).args(["--bin", program]);
         // From here, so that it has this checkout's settings: with its own, RocksDB and ring would be compiled again.
         cargo
             .arg("--manifest-path")
             .arg(checkout.join("Cargo.toml"));
-        run::visibly(&mut cargo)?;
+        run::execute(&mut cargo)?;
         Ok(target.join("release").join(program))
     }
 
@@ -152,15 +152,15 @@ impl Repository {
     /// Runs the tests of these targets.
     pub fn test(&self, targets: &[&str]) -> Result<()> {
         let mut cargo = self.compiler(&["test", "--no-fail-fast"])?;
-        run::visibly(cargo.args(tested()).args(targets))
+        run::execute(cargo.args(test_packages()).args(targets))
     }
 
     /// Runs the tests of the simulator's binary on the optimised one.
     pub fn test_simulator(&self) -> Result<()> {
         let mut cargo = self.compiler(&["test", "--test", "seeds"])?;
-        run::visibly(
+        run::execute(
             cargo
-                .args(tested())
+                .args(test_packages())
                 .env("WARREN_SIMULATOR", self.build_simulator()?),
         )
     }
@@ -168,17 +168,17 @@ impl Repository {
     /// Builds the simulator. Optimising it costs less than a hundred seeds gain by that.
     pub fn build_simulator(&self) -> Result<PathBuf> {
         let mut cargo = self.compiler(&["build", "--bin", "warren-simulations"])?;
-        run::visibly(cargo.args(SHIPPED).args(SIMULATOR))?;
+        run::execute(cargo.args(RELEASE_PACKAGES).args(SIMULATOR_PACKAGE))?;
         Ok(self.binaries.join("warren-simulations"))
     }
 
     /// Builds a program that only tests use, from what they have compiled.
-    pub fn build_tested(&self, program: &str) -> Result<PathBuf> {
+    pub fn build_test_binary(&self, program: &str) -> Result<PathBuf> {
         let mut cargo = self.compiler(&["build"])?;
-        cargo.args(tested()).args(["--bin", program]);
+        cargo.args(test_packages()).args(["--bin", program]);
         // One test, a small one: cargo counts what tests want of dependencies only where it builds any.
         cargo.args(["--test", "simulated"]);
-        run::visibly(&mut cargo)?;
+        run::execute(&mut cargo)?;
         Ok(self.target().join("debug").join(program))
     }
 
@@ -198,21 +198,21 @@ impl Repository {
 /// Cargo's arguments that leave a checkout's own packages unoptimised in a profile, for a program
 /// that has to work, not to be fast. They are named because a setting for "*" reaches build scripts
 /// and macros, too, so that most dependencies would be compiled anew.
-pub fn unoptimised(checkout: &Path, profile: &str) -> Result<Vec<String>> {
+pub fn unoptimised_args(checkout: &Path, profile: &str) -> Result<Vec<String>> {
     // No profile of ours has that many units: with the same settings, cargo would take a package
     // of that checkout for ours.
     let settings = |package| {
         ["opt-level=0", "codegen-units=2"]
             .map(|setting| format!("--config=profile.{profile}.package.{package}.{setting}"))
     };
-    Ok(packages_of(checkout)?
+    Ok(workspace_packages(checkout)?
         .into_iter()
         .flat_map(settings)
         .collect())
 }
 
 /// The names of a checkout's own packages: those in its lock file that have no source.
-fn packages_of(checkout: &Path) -> Result<Vec<String>> {
+fn workspace_packages(checkout: &Path) -> Result<Vec<String>> {
     let path = checkout.join("Cargo.lock");
     let lock = std::fs::read_to_string(&path)
         .with_context(|| format!("cannot read {}", path.display()))?;
@@ -238,8 +238,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checkouts_own_packages_are_told_from_its_dependencies() -> Result<()> {
-        let packages = packages_of(&Repository::find()?.root)?;
+    fn workspace_packages_exclude_dependencies() -> Result<()> {
+        let packages = workspace_packages(&Repository::find()?.root)?;
         let is_own = |name: &str| packages.iter().any(|own| own == name);
         assert_eq!(
             ["warren-protocol", "xtask", "tokio"].map(is_own),

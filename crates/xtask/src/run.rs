@@ -16,12 +16,12 @@ const EX_SOFTWARE: u8 = 70;
 
 /// An error with an exit code of its own.
 #[derive(Debug)]
-pub struct Stop {
+pub struct ExitError {
     code: u8,
     text: String,
 }
 
-impl Stop {
+impl ExitError {
     /// As an error to return.
     pub fn error(code: u8, text: impl Into<String>) -> anyhow::Error {
         anyhow::Error::new(Self {
@@ -31,35 +31,35 @@ impl Stop {
     }
 }
 
-impl fmt::Display for Stop {
+impl fmt::Display for ExitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
 }
 
-impl std::error::Error for Stop {}
+impl std::error::Error for ExitError {}
 
 /// The process exit code for `error`.
 pub fn exit_code(error: &anyhow::Error) -> u8 {
     error
-        .downcast_ref::<Stop>()
-        .map_or(EX_SOFTWARE, |stop| stop.code)
+        .downcast_ref::<ExitError>()
+        .map_or(EX_SOFTWARE, |exit| exit.code)
 }
 
 /// Prints the command, runs it with its output visible, and fails if it fails.
-pub fn visibly(command: &mut Command) -> Result<()> {
-    println!("$ {}", shown(command));
+pub fn execute(command: &mut Command) -> Result<()> {
+    println!("$ {}", command_line(command));
     let status = command
         .status()
         .with_context(|| format!("cannot run {}", command.get_program().to_string_lossy()))?;
     if !status.success() {
-        bail!("{} ended with {status}", shown(command));
+        bail!("{} ended with {status}", command_line(command));
     }
     Ok(())
 }
 
 /// The output of a command that is expected to be quick, or `None` if it cannot be run or fails.
-pub fn quietly(program: &str, arguments: &[&str]) -> Option<String> {
+pub fn capture(program: &str, arguments: &[&str]) -> Option<String> {
     let output = Command::new(program).args(arguments).output().ok()?;
     output
         .status
@@ -67,7 +67,7 @@ pub fn quietly(program: &str, arguments: &[&str]) -> Option<String> {
         .then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-fn shown(command: &Command) -> String {
+fn command_line(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     words
         .map(|word| word.to_string_lossy().into_owned())
@@ -80,16 +80,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stop_keeps_its_code_under_context() {
-        let error = Stop::error(EX_UNAVAILABLE, "no package").context("while building");
+    fn exit_code_survives_added_context() {
+        let error = ExitError::error(EX_UNAVAILABLE, "no package").context("while building");
         assert_eq!(exit_code(&error), 69);
         assert_eq!(exit_code(&anyhow::anyhow!("other")), 70);
     }
 
     #[test]
-    fn a_failing_command_is_named() {
+    fn failed_command_error_includes_command_line() {
         let error =
-            visibly(Command::new("false").arg("--for-the-test")).map_err(|error| error.to_string());
+            execute(Command::new("false").arg("--for-the-test")).map_err(|error| error.to_string());
         assert!(error.is_err_and(|text| text.starts_with("false --for-the-test ended with ")));
     }
 }

@@ -28,5 +28,5 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 /// Builds and runs the simulator with these arguments.
 pub fn simulate(repository: &Repository, arguments: &[&str]) -> Result<()> {
     let simulator = repository.build_simulator()?;
-    run::visibly(repository.command(simulator).args(arguments))
+    run::execute(repository.command(simulator).args(arguments))
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
 
-use crate::packages::{self, Need};
+use crate::packages::{self, Requirement};
 use crate::run;
 
 /// Installs what builds lack.
@@ -17,41 +17,41 @@ pub fn ensure() -> Result<()> {
     // Asking apt takes a second, and each build asks.
     static ENSURED: AtomicBool = AtomicBool::new(false);
     if !ENSURED.load(Ordering::Relaxed) {
-        packages::ensure(&needs())?;
+        packages::ensure(&requirements())?;
         ENSURED.store(true, Ordering::Relaxed);
     }
     Ok(())
 }
 
-fn needs() -> [Need; 4] {
+fn requirements() -> [Requirement; 4] {
     let (library, present) = (
         libclang_package(),
-        libclang().is_some() && has_own_headers(),
+        libclang().is_some() && has_builtin_headers(),
     );
     [
-        Need::program("c++", "g++", "a C++ compiler, for RocksDB"),
+        Requirement::program("c++", "g++", "a C++ compiler, for RocksDB"),
         // bindgen loads the newest libclang: one without its headers would break the build.
-        Need {
-            what: "libclang's own headers",
-            package: headers_of(&library),
+        Requirement {
+            purpose: "libclang's own headers",
+            package: headers_package(&library),
             present,
         },
-        Need {
-            what: "libclang, for RocksDB's bindings",
+        Requirement {
+            purpose: "libclang, for RocksDB's bindings",
             package: library,
             present,
         },
-        Need::program("ccache", "ccache", "ccache, to compile RocksDB only once"),
+        Requirement::program("ccache", "ccache", "ccache, to compile RocksDB only once"),
     ]
 }
 
 /// The shared library that bindgen loads, where it looks for it.
 fn libclang() -> Option<PathBuf> {
-    let mut folders: Vec<PathBuf> = std::env::var_os("LIBCLANG_PATH")
+    let mut directories: Vec<PathBuf> = std::env::var_os("LIBCLANG_PATH")
         .map(PathBuf::from)
         .into_iter()
         .collect();
-    folders.extend(
+    directories.extend(
         [
             "/usr/lib",
             "/usr/lib64",
@@ -66,14 +66,14 @@ fn libclang() -> Option<PathBuf> {
         .flatten()
         .flatten()
         .map(|entry| entry.path());
-    folders.extend(
+    directories.extend(
         installed
             .filter(|path| path.to_string_lossy().contains("/llvm"))
             .map(|path| path.join("lib")),
     );
-    folders
+    directories
         .iter()
-        .filter_map(|folder| std::fs::read_dir(folder).ok())
+        .filter_map(|directory| std::fs::read_dir(directory).ok())
         .flatten()
         .flatten()
         .map(|entry| entry.path())
@@ -83,33 +83,33 @@ fn libclang() -> Option<PathBuf> {
         })
 }
 
-fn headers_of(library: &str) -> String {
+fn headers_package(library: &str) -> String {
     library.replace("libclang1-", "libclang-common-") + "-dev"
 }
 
 /// Whether the newest libclang that Debian has installed, if any, has its headers.
-fn has_own_headers() -> bool {
+fn has_builtin_headers() -> bool {
     let format = "${Package} ${db:Status-Status}\n";
     let listed =
-        run::quietly("dpkg-query", &["-W", "-f", format, "libclang1-*"]).unwrap_or_default();
+        run::capture("dpkg-query", &["-W", "-f", format, "libclang1-*"]).unwrap_or_default();
     let installed: Vec<&str> = listed
         .lines()
         .filter(|line| line.ends_with(" installed"))
         .collect();
     newest_libclang(&installed.join("\n"))
-        .is_none_or(|library| Need::package(&headers_of(&library), "").present)
+        .is_none_or(|library| Requirement::package(&headers_package(&library), "").present)
 }
 
 /// Whether bindgen would load a file of this name. It passes over the C++ interface (`libclang-cpp`), which other packages bring along without this one.
 fn is_libclang(name: &str) -> bool {
-    let begins = name.starts_with("libclang.so") || name.starts_with("libclang-");
-    begins && name.contains(".so") && !name.contains("-cpp.")
+    let has_prefix = name.starts_with("libclang.so") || name.starts_with("libclang-");
+    has_prefix && name.contains(".so") && !name.contains("-cpp.")
 }
 
 /// Debian's smallest package with libclang; its name carries the release of LLVM.
 fn libclang_package() -> String {
     const BOOKWORM: &str = "libclang1-14";
-    let listed = run::quietly(
+    let listed = run::capture(
         "apt-cache",
         &["search", "--names-only", "^libclang1-[0-9]+$"],
     )
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_libclang_is_taken_by_number() {
+    fn newest_libclang_compares_versions_numerically() {
         let listed =
             "libclang1-9 - C interface\nlibclang1-16 - C interface\nlibclang1-14 - C interface";
         assert_eq!(newest_libclang(listed), Some("libclang1-16".to_owned()));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cpp_interface_is_not_taken_for_libclang() {
+    fn is_libclang_rejects_cpp_interface() {
         for name in [
             "libclang.so",
             "libclang.so.1",

@@ -1,13 +1,13 @@
 //! A client's questions and requests to a queue whose answers depend on who consumes from it and
 //! holds its messages.
 
-use super::{Client, Outcome, short};
-use warren_client::{Answer, request};
+use super::{Client, ClientResult, short};
+use warren_client::{ReplyMethod, request};
 use warren_protocol::{ExchangeDeclare, OwnedTable, QueueDeclare, QueueDelete, QueuePurge, Table};
 
 impl Client {
     /// Declares a durable queue with arguments.
-    pub async fn declare_with(&mut self, queue: &str, arguments: &OwnedTable) -> Outcome<()> {
+    pub async fn declare_with(&mut self, queue: &str, arguments: &OwnedTable) -> ClientResult<()> {
         self.declare_as(queue, true, arguments).await
     }
 
@@ -17,7 +17,7 @@ impl Client {
         queue: &str,
         durable: bool,
         arguments: &OwnedTable,
-    ) -> Outcome<()> {
+    ) -> ClientResult<()> {
         let arguments = arguments.to_bytes();
         let declare = QueueDeclare {
             arguments: Table::parse(&arguments).unwrap_or_default(),
@@ -27,7 +27,7 @@ impl Client {
     }
 
     /// Declares a durable exchange that delays messages, and then routes as a fanout.
-    pub(crate) async fn declare_delaying(&mut self, exchange: &str) -> Outcome<()> {
+    pub(crate) async fn declare_delayed_exchange(&mut self, exchange: &str) -> ClientResult<()> {
         let arguments = OwnedTable::from_iter([("x-delayed-type", "fanout")]).to_bytes();
         let declare = ExchangeDeclare {
             arguments: Table::parse(&arguments).unwrap_or_default(),
@@ -37,25 +37,26 @@ impl Client {
     }
 
     /// How many messages of a queue are ready, and how many consumers it has.
-    pub async fn count(&mut self, queue: &str) -> Outcome<(u64, u32)> {
+    pub async fn count(&mut self, queue: &str) -> ClientResult<(u64, u32)> {
         let declare = QueueDeclare {
             passive: true,
             ..request::declare_queue(queue, false)
         };
-        let Answer::Declared { ready, consumers } = self.ask(declare).await? else {
-            return Err(self.garbled("queue.declare-ok without counts"));
+        let ReplyMethod::Declared { ready, consumers } = self.request_response(declare).await?
+        else {
+            return Err(self.report_protocol_error("queue.declare-ok without counts"));
         };
         Ok((ready.into(), consumers))
     }
 
     /// Removes what is ready in a queue. Returns how much that was.
-    pub async fn purge(&mut self, queue: &str) -> Outcome<u64> {
+    pub async fn purge(&mut self, queue: &str) -> ClientResult<u64> {
         let purge = QueuePurge {
             queue: short(queue),
             ..QueuePurge::default()
         };
-        let Answer::Purged(count) = self.ask(purge).await? else {
-            return Err(self.garbled("queue.purge-ok without counts"));
+        let ReplyMethod::Purged(count) = self.request_response(purge).await? else {
+            return Err(self.report_protocol_error("queue.purge-ok without counts"));
         };
         Ok(count.into())
     }
@@ -66,7 +67,7 @@ impl Client {
         queue: &str,
         if_unused: bool,
         if_empty: bool,
-    ) -> Outcome<()> {
+    ) -> ClientResult<()> {
         let delete = QueueDelete {
             if_unused,
             if_empty,

@@ -9,7 +9,7 @@ mod asking;
 mod incoming;
 mod taking;
 
-use crate::cluster::AMQP;
+use crate::cluster::AMQP_PORT;
 use crate::message::MessageId;
 use crate::options::node_name;
 use crate::oracle::Oracle;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 use turmoil::net::TcpStream;
-use warren_client::{Answer, Assembler, CHANNEL, FRAME_MAX, Handshake, Login, request};
+use warren_client::{Assembler, CHANNEL, FRAME_MAX, Handshake, Login, ReplyMethod, request};
 use warren_protocol::{
     BasicPublish, CLASS_BASIC, Method, Properties, QueueDeclare, QueueUnbind, ShortStr,
     write_content,
@@ -31,40 +31,40 @@ use warren_protocol::{
 pub use warren_client::Delivery as Incoming;
 
 /// Longest that a node may take for anything: a deletion waits up to 10 s for the queue's owner and up to 10 s for the cluster.
-const DEADLINE: Duration = Duration::from_secs(30);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest that connecting may take.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(8);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// After so long without a disturbance, no operation that began before is excused any more.
-const CALM: Duration = Duration::from_secs(22);
+const STEADY_AFTER: Duration = Duration::from_secs(22);
 
 /// Why an operation failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Failure {
+pub enum ClientError {
     /// No answer within the deadline.
     TimedOut,
     /// The connection broke.
     Lost(String),
     /// This client has cut it.
-    Cut,
+    Disconnected,
     /// The server closed the connection.
     ConnectionClosed(u16, String),
     /// The server closed the channel; there is a new one.
     ChannelClosed(u16, String),
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TimedOut => f.write_str("no answer in time"),
             Self::Lost(why) => write!(f, "connection lost: {why}"),
-            Self::Cut => f.write_str("connection cut by the client itself"),
+            Self::Disconnected => f.write_str("connection cut by the client itself"),
             Self::ConnectionClosed(code, text) => write!(f, "connection closed with {code} {text}"),
             Self::ChannelClosed(code, text) => write!(f, "channel closed with {code} {text}"),
         }
     }
 }
 
-impl Failure {
+impl ClientError {
     /// The client is of no more use.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
@@ -100,32 +100,32 @@ pub struct Client {
     events: VecDeque<Event>,
     assembler: Assembler,
     /// The message that a get was answered with.
-    got: Option<Incoming>,
+    get_response: Option<Incoming>,
     heartbeat: Duration,
     last_write: Instant,
-    /// It has kept silent for so long that the server may have cut it off; see [`Client::is_silent`].
-    silent: bool,
+    /// It has kept silent for so long that the server may have cut it off; see [`Client::is_missing_heartbeats`].
+    missed_heartbeats: bool,
     confirming: bool,
     publisher: u32,
     /// Messages published by this publisher.
     published: u32,
     /// Publishes on this channel in confirm mode.
-    tags: u64,
+    last_publish_tag: u64,
     unconfirmed: BTreeMap<u64, MessageId>,
     /// Deliveries that are not settled: queue and message by tag.
-    held: BTreeMap<u64, (String, MessageId)>,
+    unacked: BTreeMap<u64, (String, MessageId)>,
     /// Cuts the connection in the middle of what it writes, now and then.
-    cuts: Option<Cuts>,
+    disconnects: Option<DisconnectInjector>,
 }
 
 /// When a client cuts its own connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Cuts {
+pub(crate) struct DisconnectInjector {
     rng: StdRng,
     chance: f64,
 }
 
-impl Cuts {
+impl DisconnectInjector {
     /// With this chance at each write; none if there is none.
     pub(crate) fn new(seed: u64, chance: f64) -> Option<Self> {
         let rng = StdRng::seed_from_u64(seed);
@@ -133,13 +133,13 @@ impl Cuts {
     }
 
     /// How many of so many bytes are still written, if this is the end.
-    fn cut(&mut self, bytes: usize) -> Option<usize> {
+    fn truncate_write(&mut self, bytes: usize) -> Option<usize> {
         let cut = self.rng.random_bool(self.chance);
         cut.then(|| self.rng.random_range(0..bytes.max(1)))
     }
 }
 
-type Outcome<T> = Result<T, Failure>;
+type ClientResult<T> = Result<T, ClientError>;
 
 fn short(text: &str) -> ShortStr<'_> {
     ShortStr::truncated(text)
@@ -155,24 +155,25 @@ impl Client {
         host: &str,
         node: usize,
         heartbeat_s: u16,
-        cuts: Option<Cuts>,
-    ) -> Outcome<Self> {
+        disconnects: Option<DisconnectInjector>,
+    ) -> ClientResult<Self> {
         let since = oracle.now();
-        let until = Instant::now() + CONNECT_DEADLINE;
-        let opened = match timeout_at(until, TcpStream::connect((node_name(node), AMQP))).await {
+        let until = Instant::now() + CONNECT_TIMEOUT;
+        let opened = match timeout_at(until, TcpStream::connect((node_name(node), AMQP_PORT))).await
+        {
             Ok(Ok(stream)) => {
                 let mut client =
-                    Self::on(stream, oracle.clone(), host.to_owned(), node, heartbeat_s);
-                client.cuts = cuts;
+                    Self::new(stream, oracle.clone(), host.to_owned(), node, heartbeat_s);
+                client.disconnects = disconnects;
                 client.open(heartbeat_s, until).await.map(|()| client)
             }
-            Ok(Err(error)) => Err(Failure::Lost(error.to_string())),
-            Err(_) => Err(Failure::TimedOut),
+            Ok(Err(error)) => Err(ClientError::Lost(error.to_string())),
+            Err(_) => Err(ClientError::TimedOut),
         };
-        opened.inspect_err(|failure| judge(oracle, host, node, "connect", since, failure))
+        opened.inspect_err(|failure| check_error(oracle, host, node, "connect", since, failure))
     }
 
-    fn on(stream: TcpStream, oracle: Oracle, host: String, node: usize, heartbeat_s: u16) -> Self {
+    fn new(stream: TcpStream, oracle: Oracle, host: String, node: usize, heartbeat_s: u16) -> Self {
         let publisher = oracle.new_publisher();
         oracle.state().holds.opened(publisher, node);
         Self {
@@ -183,21 +184,21 @@ impl Client {
             incoming: BytesMut::new(),
             events: VecDeque::new(),
             assembler: Assembler::default(),
-            got: None,
+            get_response: None,
             heartbeat: Duration::from_secs(heartbeat_s.into()),
             last_write: Instant::now(),
-            silent: false,
+            missed_heartbeats: false,
             confirming: false,
             publisher,
             published: 0,
-            tags: 0,
+            last_publish_tag: 0,
             unconfirmed: BTreeMap::new(),
-            held: BTreeMap::new(),
-            cuts: None,
+            unacked: BTreeMap::new(),
+            disconnects: None,
         }
     }
 
-    async fn open(&mut self, heartbeat_s: u16, until: Instant) -> Outcome<()> {
+    async fn open(&mut self, heartbeat_s: u16, until: Instant) -> ClientResult<()> {
         let mut handshake = Handshake::new(Login {
             capabilities: &["consumer_cancel_notify"],
             channel_max: 10,
@@ -205,10 +206,10 @@ impl Client {
             ..Login::guest()
         });
         // Nothing is negotiated: a node must take frames of `FRAME_MAX`.
-        while let Some((bytes, answer)) = handshake.step() {
+        while let Some((bytes, response)) = handshake.step() {
             self.write(&bytes, until).await?;
-            if let Some(answer) = answer {
-                self.wait_for(answer, until).await?;
+            if let Some(response) = response {
+                self.wait_for(response, until).await?;
             }
         }
         Ok(())
@@ -227,13 +228,18 @@ impl Client {
     }
 
     /// Declares an exchange.
-    pub async fn declare_exchange(&mut self, name: &str, kind: &str, durable: bool) -> Outcome<()> {
+    pub async fn declare_exchange(
+        &mut self,
+        name: &str,
+        kind: &str,
+        durable: bool,
+    ) -> ClientResult<()> {
         self.call(request::declare_exchange(name, kind, durable))
             .await
     }
 
     /// Deletes an exchange.
-    pub async fn delete_exchange(&mut self, name: &str) -> Outcome<()> {
+    pub async fn delete_exchange(&mut self, name: &str) -> ClientResult<()> {
         self.call(request::delete_exchange(name)).await
     }
 
@@ -243,7 +249,7 @@ impl Client {
         name: &str,
         durable: bool,
         exclusive: bool,
-    ) -> Outcome<()> {
+    ) -> ClientResult<()> {
         let declare = QueueDeclare {
             exclusive,
             ..request::declare_queue(name, durable)
@@ -252,18 +258,18 @@ impl Client {
     }
 
     /// Deletes a queue.
-    pub async fn delete_queue(&mut self, name: &str) -> Outcome<()> {
+    pub async fn delete_queue(&mut self, name: &str) -> ClientResult<()> {
         self.delete_queue_if(name, false, false).await
     }
 
     /// Binds a queue.
-    pub async fn bind(&mut self, queue: &str, exchange: &str, key: &str) -> Outcome<()> {
+    pub async fn bind(&mut self, queue: &str, exchange: &str, key: &str) -> ClientResult<()> {
         self.oracle.state().messages.bound(queue, exchange, key);
         self.call(request::bind(queue, exchange, key)).await
     }
 
     /// Unbinds a queue.
-    pub async fn unbind(&mut self, queue: &str, exchange: &str, key: &str) -> Outcome<()> {
+    pub async fn unbind(&mut self, queue: &str, exchange: &str, key: &str) -> ClientResult<()> {
         let unbind = QueueUnbind {
             queue: short(queue),
             exchange: short(exchange),
@@ -274,19 +280,19 @@ impl Client {
     }
 
     /// Asks for confirms on this channel.
-    pub async fn confirm(&mut self) -> Outcome<()> {
+    pub async fn confirm(&mut self) -> ClientResult<()> {
         self.call(request::confirm()).await?;
         self.confirming = true;
         Ok(())
     }
 
     /// Makes this channel transactional.
-    pub(crate) async fn transact(&mut self) -> Outcome<()> {
+    pub(crate) async fn select_tx(&mut self) -> ClientResult<()> {
         self.call(Method::TxSelect).await
     }
 
     /// Commits, or rolls back.
-    pub(crate) async fn end_transaction(&mut self, commits: bool) -> Outcome<()> {
+    pub(crate) async fn end_transaction(&mut self, commits: bool) -> ClientResult<()> {
         self.call(if commits {
             Method::TxCommit
         } else {
@@ -301,7 +307,7 @@ impl Client {
         exchange: &str,
         key: &str,
         mandatory: bool,
-    ) -> Outcome<MessageId> {
+    ) -> ClientResult<MessageId> {
         self.publish_with(exchange, key, mandatory, Properties::default())
             .await
     }
@@ -321,7 +327,7 @@ impl Client {
         key: &str,
         mandatory: bool,
         mut properties: Properties<'_>,
-    ) -> Outcome<MessageId> {
+    ) -> ClientResult<MessageId> {
         let id = self.next_id();
         self.published += 1;
         self.oracle
@@ -333,8 +339,8 @@ impl Client {
             self.oracle.state().kept_bytes += id.body().len() as u64 + 200;
         }
         if self.confirming {
-            self.tags += 1;
-            self.unconfirmed.insert(self.tags, id);
+            self.last_publish_tag += 1;
+            self.unconfirmed.insert(self.last_publish_tag, id);
         }
         let mut bytes = request::frame(BasicPublish {
             exchange: short(exchange),
@@ -354,8 +360,8 @@ impl Client {
             &id.body(),
         );
         let since = self.oracle.now();
-        let written = self.write(&bytes, Instant::now() + DEADLINE).await;
-        self.checked("publish", since, written)?;
+        let written = self.write(&bytes, Instant::now() + OPERATION_TIMEOUT).await;
+        self.check_result("publish", since, written)?;
         Ok(id)
     }
 
@@ -371,32 +377,36 @@ impl Client {
     }
 
     /// Nothing came although something must: the node did not answer in time.
-    pub fn hung<T>(&self, what: &str) -> Outcome<T> {
-        let since = self.oracle.now().saturating_sub(DEADLINE);
-        self.checked(what, since, Err(Failure::TimedOut))
+    pub fn report_timeout<T>(&self, operation: &str) -> ClientResult<T> {
+        let since = self.oracle.now().saturating_sub(OPERATION_TIMEOUT);
+        self.check_result(operation, since, Err(ClientError::TimedOut))
     }
 
     /// Publishes a message and waits for what becomes of it: returned or not, confirmed or not.
-    pub async fn publish_and_wait(&mut self, exchange: &str, key: &str) -> Outcome<(bool, bool)> {
+    pub async fn publish_and_wait(
+        &mut self,
+        exchange: &str,
+        key: &str,
+    ) -> ClientResult<(bool, bool)> {
         let since = self.oracle.now();
         let id = self.publish(exchange, key, true).await?;
-        let until = Instant::now() + DEADLINE;
+        let until = Instant::now() + OPERATION_TIMEOUT;
         let mut returned = false;
         loop {
             match self
                 .next_event(until.saturating_duration_since(Instant::now()))
                 .await?
             {
-                Some(Event::Returned(what)) if what == id => returned = true,
+                Some(Event::Returned(returned_id)) if returned_id == id => returned = true,
                 Some(Event::Confirmed(ids, ok)) if ids.contains(&id) => return Ok((returned, ok)),
                 Some(_) => {}
-                None => return self.checked("publish", since, Err(Failure::TimedOut)),
+                None => return self.check_result("publish", since, Err(ClientError::TimedOut)),
             }
         }
     }
 
     /// The next thing that comes unasked; none if nothing does within this time. Keeps the connection alive meanwhile.
-    pub async fn next_event(&mut self, within: Duration) -> Outcome<Option<Event>> {
+    pub async fn next_event(&mut self, within: Duration) -> ClientResult<Option<Event>> {
         if let Some(event) = self.events.pop_front() {
             return Ok(Some(event));
         }
@@ -405,189 +415,233 @@ impl Client {
         let got = loop {
             match self.next_method(until).await {
                 // Not a failure: nothing was asked for.
-                Err(Failure::TimedOut) => break Ok(None),
+                Err(ClientError::TimedOut) => break Ok(None),
                 Err(failure) => break Err(failure),
                 Ok(None) => {
                     if let Some(event) = self.events.pop_front() {
                         break Ok(Some(event));
                     }
                 }
-                Ok(Some(answer)) => self.surprised(answer, "nothing"),
+                Ok(Some(response)) => self.report_unexpected(response, "nothing"),
             }
         };
-        let got = self.checked("wait", since, got);
-        self.reopened(got).await
+        let got = self.check_result("wait", since, got);
+        self.reopen_if_closed(got).await
     }
 
     /// Closes in good order.
-    pub async fn close(mut self) -> Outcome<()> {
+    pub async fn close(mut self) -> ClientResult<()> {
         let since = self.oracle.now();
-        let until = Instant::now() + DEADLINE;
+        let until = Instant::now() + OPERATION_TIMEOUT;
         let sent = self.send(request::close(), until).await;
         let closed = match sent {
             Ok(()) => loop {
                 match self.next_method(until).await {
-                    Ok(Some(Answer::Other("connection.close-ok"))) => break Ok(()),
+                    Ok(Some(ReplyMethod::Other("connection.close-ok"))) => break Ok(()),
                     // Skips anything that was under way, the end of the channel included.
-                    Ok(_) | Err(Failure::ChannelClosed(..)) => {}
+                    Ok(_) | Err(ClientError::ChannelClosed(..)) => {}
                     Err(failure) => break Err(failure),
                 }
             },
             Err(failure) => Err(failure),
         };
-        self.checked("close", since, closed)
+        self.check_result("close", since, closed)
     }
 
     /// Sends a method and waits for its answer.
-    async fn call<'m>(&mut self, method: impl Into<Method<'m>>) -> Outcome<()> {
-        self.ask(method).await.map(drop)
+    async fn call<'m>(&mut self, method: impl Into<Method<'m>>) -> ClientResult<()> {
+        self.request_response(method).await.map(drop)
     }
 
     /// The same, for who wants to know what the answer says.
-    async fn ask<'m>(&mut self, method: impl Into<Method<'m>>) -> Outcome<Answer> {
+    async fn request_response<'m>(
+        &mut self,
+        method: impl Into<Method<'m>>,
+    ) -> ClientResult<ReplyMethod> {
         let method = method.into();
-        let expected = request::answer_to(&method);
+        let expected = request::reply_name_for(&method);
         let since = self.oracle.now();
         self.oracle.count_operation();
         self.oracle.trace(
             &self.host,
             format_args!("asks {}: {method:?}", node_name(self.node)),
         );
-        let until = Instant::now() + DEADLINE;
-        let answered = match self.send(method, until).await {
+        let until = Instant::now() + OPERATION_TIMEOUT;
+        let result = match self.send(method, until).await {
             Ok(()) => self.wait_for(expected, until).await,
             Err(failure) => Err(failure),
         };
-        let answered = self.checked(expected, since, answered);
-        if answered.is_ok() {
+        let result = self.check_result(expected, since, result);
+        if result.is_ok() {
             self.oracle.trace(
                 &self.host,
                 format_args!("got {expected} from {}", node_name(self.node)),
             );
         }
-        self.reopened(answered).await
+        self.reopen_if_closed(result).await
     }
 
     /// Sends a method that is not answered.
-    async fn tell<'m>(&mut self, method: impl Into<Method<'m>>, what: &'static str) -> Outcome<()> {
+    async fn send_one_way<'m>(
+        &mut self,
+        method: impl Into<Method<'m>>,
+        operation: &'static str,
+    ) -> ClientResult<()> {
         let since = self.oracle.now();
-        let sent = self.send(method, Instant::now() + DEADLINE).await;
-        self.checked(what, since, sent)
+        let sent = self.send(method, Instant::now() + OPERATION_TIMEOUT).await;
+        self.check_result(operation, since, sent)
     }
 
     /// Opens the channel anew if it was closed.
-    async fn reopened<T>(&mut self, result: Outcome<T>) -> Outcome<T> {
-        if let Err(Failure::ChannelClosed(..)) = &result {
-            let (since, until) = (self.oracle.now(), Instant::now() + DEADLINE);
+    async fn reopen_if_closed<T>(&mut self, result: ClientResult<T>) -> ClientResult<T> {
+        if let Err(ClientError::ChannelClosed(..)) = &result {
+            let (since, until) = (self.oracle.now(), Instant::now() + OPERATION_TIMEOUT);
             self.events.clear();
-            (self.assembler, self.got) = (Assembler::default(), None);
+            (self.assembler, self.get_response) = (Assembler::default(), None);
             self.unconfirmed.clear();
-            self.held.clear();
-            (self.confirming, self.published, self.tags) = (false, 0, 0);
-            self.ended();
+            self.unacked.clear();
+            (self.confirming, self.published, self.last_publish_tag) = (false, 0, 0);
+            self.report_ended();
             self.publisher = self.oracle.new_publisher();
             self.oracle.state().holds.opened(self.publisher, self.node);
             let opened = match self.send(Method::ChannelOpen, until).await {
                 Ok(()) => self.wait_for("channel.open-ok", until).await.map(drop),
                 Err(failure) => Err(failure),
             };
-            self.checked("channel.open-ok", since, opened)?;
+            self.check_result("channel.open-ok", since, opened)?;
         }
         result
     }
 
-    async fn send<'m>(&mut self, method: impl Into<Method<'m>>, until: Instant) -> Outcome<()> {
+    async fn send<'m>(
+        &mut self,
+        method: impl Into<Method<'m>>,
+        until: Instant,
+    ) -> ClientResult<()> {
         self.write(&request::frame(method), until).await
     }
 
-    async fn write(&mut self, bytes: &[u8], until: Instant) -> Outcome<()> {
-        self.silent |= self.is_silent();
+    async fn write(&mut self, bytes: &[u8], until: Instant) -> ClientResult<()> {
+        self.missed_heartbeats |= self.is_missing_heartbeats();
         self.last_write = Instant::now();
-        if let Some(left) = self.cuts.as_mut().and_then(|cuts| cuts.cut(bytes.len())) {
-            self.ended();
+        if let Some(left) = self
+            .disconnects
+            .as_mut()
+            .and_then(|disconnects| disconnects.truncate_write(bytes.len()))
+        {
+            self.report_ended();
             // Whether the rest arrives is of no matter.
             let _ = timeout_at(until, self.stream.write_all(&bytes[..left])).await;
-            return Err(Failure::Cut);
+            return Err(ClientError::Disconnected);
         }
         match timeout_at(until, self.stream.write_all(bytes)).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(Failure::Lost(error.to_string())),
-            Err(_) => Err(Failure::TimedOut),
+            Ok(Err(error)) => Err(ClientError::Lost(error.to_string())),
+            Err(_) => Err(ClientError::TimedOut),
         }
     }
 
     /// Reads until a method of this name has come.
-    async fn wait_for(&mut self, expected: &'static str, until: Instant) -> Outcome<Answer> {
+    async fn wait_for(
+        &mut self,
+        expected: &'static str,
+        until: Instant,
+    ) -> ClientResult<ReplyMethod> {
         loop {
-            if let Some(answer) = self.next_method(until).await? {
-                if answer.name() == expected {
-                    return Ok(answer);
+            if let Some(response) = self.next_method(until).await? {
+                if response.name() == expected {
+                    return Ok(response);
                 }
-                self.surprised(answer, expected);
+                self.report_unexpected(response, expected);
             }
         }
     }
 
-    fn surprised(&self, answer: Answer, expected: &str) {
-        let what = format!(
+    fn report_unexpected(&self, response: ReplyMethod, expected: &str) {
+        let description = format!(
             "{} got {} from {} instead of {expected}",
             self.host,
-            answer.name(),
+            response.name(),
             node_name(self.node)
         );
-        self.oracle.violated("no-internal-error", what);
+        self.oracle
+            .report_violation("no-internal-error", description);
     }
 
     /// Whether nothing was written for so long that its node may take it for dead, which it does after two intervals of the heartbeat without a sign.
     ///
     /// A client beats only while it waits for something: it has no task of its own for that, and keeps silent while its workload thinks, or talks over another
     /// connection. To be cut off for that is right, and no calm is broken. A part of an interval is for what is under way, and for clocks that differ.
-    fn is_silent(&self) -> bool {
-        let least = self.heartbeat * 2 - self.heartbeat / 8;
-        !self.heartbeat.is_zero() && self.last_write.elapsed() > least
+    fn is_missing_heartbeats(&self) -> bool {
+        let threshold = self.heartbeat * 2 - self.heartbeat / 8;
+        !self.heartbeat.is_zero() && self.last_write.elapsed() > threshold
     }
 
     /// Judges a failure, if it is one.
-    fn checked<T>(&self, what: &str, since: Duration, result: Outcome<T>) -> Outcome<T> {
+    fn check_result<T>(
+        &self,
+        operation: &str,
+        since: Duration,
+        result: ClientResult<T>,
+    ) -> ClientResult<T> {
         result.inspect_err(|failure| {
-            self.ended();
+            self.report_ended();
             // A request after its silence may have met a connection that the node had ended.
-            let excused = self.silent || self.is_silent();
-            if excused && matches!(failure, Failure::Lost(_) | Failure::ConnectionClosed(..)) {
+            let tolerated = self.missed_heartbeats || self.is_missing_heartbeats();
+            if tolerated
+                && matches!(
+                    failure,
+                    ClientError::Lost(_) | ClientError::ConnectionClosed(..)
+                )
+            {
                 return;
             }
-            judge(&self.oracle, &self.host, self.node, what, since, failure);
+            check_error(
+                &self.oracle,
+                &self.host,
+                self.node,
+                operation,
+                since,
+                failure,
+            );
         })
     }
 }
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.ended();
+        self.report_ended();
     }
 }
 
 /// Whether a failure is excused by what has happened to the cluster.
-fn judge(oracle: &Oracle, host: &str, node: usize, what: &str, since: Duration, failure: &Failure) {
-    let whom = node_name(node);
-    oracle.note(host, format_args!("{what} at {whom}: {failure}"));
+fn check_error(
+    oracle: &Oracle,
+    host: &str,
+    node: usize,
+    operation: &str,
+    since: Duration,
+    failure: &ClientError,
+) {
+    let server = node_name(node);
+    oracle.record(host, format_args!("{operation} at {server}: {failure}"));
     match failure {
-        Failure::TimedOut if oracle.was_there_since(node, since) => {
-            oracle.violated(
+        ClientError::TimedOut if oracle.was_reachable_since(node, since) => {
+            oracle.report_violation(
                 "no-hang",
-                format_args!("{host} asked {whom} at {since:?} ({what}) and got no answer"),
+                format_args!("{host} asked {server} at {since:?} ({operation}) and got no answer"),
             );
         }
-        Failure::ConnectionClosed(code @ (501..=505 | 541), text) => {
-            oracle.violated(
+        ClientError::ConnectionClosed(code @ (501..=505 | 541), text) => {
+            oracle.report_violation(
                 "no-internal-error",
-                format_args!("{host} was told by {whom}: {code} {text} ({what})"),
+                format_args!("{host} was told by {server}: {code} {text} ({operation})"),
             );
         }
-        Failure::ChannelClosed(..) | Failure::Cut => {}
-        Failure::TimedOut | Failure::Lost(_) | Failure::ConnectionClosed(..) => {
-            if oracle.is_calm_for(CALM) && !oracle.is_gone(node) {
-                oracle.violated("calm", format_args!("{host} at {whom} ({what}): {failure}, although nothing has happened since {:?}", oracle.last_disturbed()));
+        ClientError::ChannelClosed(..) | ClientError::Disconnected => {}
+        ClientError::TimedOut | ClientError::Lost(_) | ClientError::ConnectionClosed(..) => {
+            if oracle.is_steady_for(STEADY_AFTER) && !oracle.is_gone(node) {
+                oracle.report_violation("calm", format_args!("{host} at {server} ({operation}): {failure}, although nothing has happened since {:?}", oracle.last_disturbance()));
             }
         }
     }

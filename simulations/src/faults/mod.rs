@@ -1,6 +1,6 @@
 //! Faults: what is done to the cluster, when, and how it is undone.
 //!
-//! Flow: [`plan`] draws all faults before the run; [`Driver::step`] strikes and undoes them when their time comes. Faults may overlap: network faults are kept as
+//! Flow: [`plan`] draws all faults before the run; [`FaultDriver::step`] strikes and undoes them when their time comes. Faults may overlap: network faults are kept as
 //! a list, and each link's state is derived anew from those that are on, so that the end of one does not undo another; so are disks and packets.
 //! Invariants: every fault ends within the run's working time; a run takes the disk of one node at most, for a while or for good, since two would rightly lose
 //! what only they had.
@@ -9,8 +9,10 @@ mod driver;
 mod plans;
 mod split;
 
-pub(crate) use driver::Driver;
-pub(crate) use plans::{plan, plan_apart, plan_close, plan_copies, plan_one, plan_upgrades};
+pub(crate) use driver::FaultDriver;
+pub(crate) use plans::{
+    plan, plan_frequent, plan_one, plan_restores, plan_sequential, plan_upgrades,
+};
 
 use crate::cluster::Cluster;
 use crate::options::node_name;
@@ -18,9 +20,9 @@ use std::fmt;
 use std::time::Duration;
 
 /// A clock leaps by so much at least.
-const LEAP_MIN: Duration = Duration::from_millis(10);
+const JUMP_MIN: Duration = Duration::from_millis(10);
 /// And by less than so much more: a leader's clock may run ahead of a lease holder's by 95 ms while the lease lasts, drift included.
-const LEAP_SPREAD_MS: u64 = 61;
+const JUMP_SPREAD_MS: u64 = 61;
 /// The least that a sync takes while all disks are slow.
 const SLOW_SYNC_MIN: Duration = Duration::from_millis(80);
 /// And by less than so much more.
@@ -28,7 +30,7 @@ const SLOW_SYNC_SPREAD_MS: u64 = 221;
 
 /// The kind of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Kind {
+pub enum FaultKind {
     /// A node loses power: what it had not synced is lost but for a part.
     PowerLoss,
     /// A node's process is killed: the system still writes what it was given.
@@ -67,7 +69,7 @@ pub enum Kind {
     Leave,
     /// Bits of stored log entries of a node turn over, of which half of the time it reads at once, since it is killed and started. A node that finds damage
     /// heals itself as the shipped program does. At the end what it has not read is well again; what it has read and not healed is, after another start.
-    Rot,
+    Corruption,
     /// A node's clock leaps forward, by less than leases allow for.
     Jump,
     /// A node of the older release is told to stop in good order, and started again as the newer one.
@@ -86,7 +88,7 @@ pub enum Kind {
     MissedRead,
 }
 
-impl Kind {
+impl FaultKind {
     /// All kinds.
     pub const ALL: [Self; 25] = [
         Self::PowerLoss,
@@ -107,7 +109,7 @@ impl Kind {
         Self::Join,
         Self::Move,
         Self::Leave,
-        Self::Rot,
+        Self::Corruption,
         Self::Jump,
         Self::Upgrade,
         Self::SlowDisks,
@@ -138,7 +140,7 @@ impl Kind {
             Self::Join => "join",
             Self::Move => "move",
             Self::Leave => "leave",
-            Self::Rot => "rot",
+            Self::Corruption => "rot",
             Self::Jump => "jump",
             Self::Upgrade => "upgrade",
             Self::SlowDisks => "slow-disks",
@@ -173,13 +175,13 @@ impl Kind {
             | Self::Join
             | Self::Move => nodes > 1,
             // Two must be left that agree.
-            Self::Leave | Self::Rot | Self::OlderDisk => nodes > 2,
+            Self::Leave | Self::Corruption | Self::OlderDisk => nodes > 2,
             Self::Split => nodes > 4,
         }
     }
 
     /// Whether it keeps its node from running.
-    fn downs(self) -> bool {
+    fn keeps_node_down(self) -> bool {
         match self {
             Self::PowerLoss
             | Self::Kill
@@ -201,7 +203,7 @@ impl Kind {
             | Self::FullDisk
             | Self::Join
             | Self::Move
-            | Self::Rot
+            | Self::Corruption
             | Self::Jump
             | Self::SlowDisks
             | Self::OlderDisk
@@ -214,7 +216,7 @@ impl Kind {
         matches!(
             self,
             Self::Leave
-                | Self::Rot
+                | Self::Corruption
                 | Self::Jump
                 | Self::Upgrade
                 | Self::SlowDisks
@@ -236,42 +238,44 @@ pub struct Fault {
     /// When it strikes, from when the cluster stands.
     pub at: Duration,
     /// How long it lasts.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// Its kind.
-    pub kind: Kind,
+    pub kind: FaultKind,
     /// The node that it strikes.
     pub node: usize,
     /// The other end, where there is one.
     pub other: usize,
     /// A number that says more, where there is more to say.
-    pub which: u64,
+    pub parameter: u64,
 }
 
 impl Fault {
     /// Whether a node, or one of its links, is struck by it.
-    fn touches(&self, node: usize) -> bool {
+    fn affects(&self, node: usize) -> bool {
         match self.kind {
-            Kind::PowerLossOfAll | Kind::Split => true,
-            Kind::Cut | Kind::Loss => node == self.node || node == self.other,
-            Kind::PowerLoss
-            | Kind::Kill
-            | Kind::Stop
-            | Kind::Partition
-            | Kind::OneWay
-            | Kind::Hold
-            | Kind::Pause
-            | Kind::Garble
-            | Kind::SlowDisk
-            | Kind::FailingSync
-            | Kind::MissedRead
-            | Kind::FullDisk
-            | Kind::Wipe
-            | Kind::Leave
-            | Kind::Rot
-            | Kind::Jump
-            | Kind::Upgrade => node == self.node,
+            FaultKind::PowerLossOfAll | FaultKind::Split => true,
+            FaultKind::Cut | FaultKind::Loss => node == self.node || node == self.other,
+            FaultKind::PowerLoss
+            | FaultKind::Kill
+            | FaultKind::Stop
+            | FaultKind::Partition
+            | FaultKind::OneWay
+            | FaultKind::Hold
+            | FaultKind::Pause
+            | FaultKind::Garble
+            | FaultKind::SlowDisk
+            | FaultKind::FailingSync
+            | FaultKind::MissedRead
+            | FaultKind::FullDisk
+            | FaultKind::Wipe
+            | FaultKind::Leave
+            | FaultKind::Corruption
+            | FaultKind::Jump
+            | FaultKind::Upgrade => node == self.node,
             // Nobody is to notice; an older disk only once it is put back.
-            Kind::Join | Kind::Move | Kind::SlowDisks | Kind::OlderDisk => false,
+            FaultKind::Join | FaultKind::Move | FaultKind::SlowDisks | FaultKind::OlderDisk => {
+                false
+            }
         }
     }
 }
@@ -279,17 +283,17 @@ impl Fault {
 impl Fault {
     /// How long a sync takes while all disks are slow.
     fn slow_sync(&self) -> Duration {
-        SLOW_SYNC_MIN + Duration::from_millis(self.which % SLOW_SYNC_SPREAD_MS)
+        SLOW_SYNC_MIN + Duration::from_millis(self.parameter % SLOW_SYNC_SPREAD_MS)
     }
 
     /// Whether some node, or some link, is struck by it.
-    fn touches_any(&self, cluster: &Cluster) -> bool {
-        (0..cluster.hosts()).any(|node| self.touches(node))
+    fn affects_any(&self, cluster: &Cluster) -> bool {
+        (0..cluster.hosts()).any(|node| self.affects(node))
     }
 
     /// How far a clock leaps.
-    fn leap(&self) -> Duration {
-        LEAP_MIN + Duration::from_millis(self.which % LEAP_SPREAD_MS)
+    fn jump_size(&self) -> Duration {
+        JUMP_MIN + Duration::from_millis(self.parameter % JUMP_SPREAD_MS)
     }
 }
 
@@ -298,30 +302,32 @@ impl fmt::Display for Fault {
         let node = node_name(self.node);
         write!(f, "{}", self.kind.name())?;
         match self.kind {
-            Kind::PowerLossOfAll | Kind::Join => Ok(()),
-            Kind::Cut | Kind::Loss => write!(f, " between {node} and {}", node_name(self.other)),
-            Kind::Split => write!(f, " of {node} and {}", node_name(self.other)),
-            Kind::Move => write!(f, " of a shard to {}", node_name(self.other)),
-            Kind::PowerLoss
-            | Kind::Kill
-            | Kind::Stop
-            | Kind::Partition
-            | Kind::OneWay
-            | Kind::Hold
-            | Kind::Pause
-            | Kind::Garble
-            | Kind::SlowDisk
-            | Kind::FailingSync
-            | Kind::MissedRead
-            | Kind::FullDisk
-            | Kind::Wipe
-            | Kind::Leave
-            | Kind::Rot
-            | Kind::Upgrade
-            | Kind::OlderDisk => write!(f, " of {node}"),
-            Kind::Jump => write!(f, " of {node} by {:?}", self.leap()),
-            Kind::SlowDisks => write!(f, " with syncs of {:?}", self.slow_sync()),
+            FaultKind::PowerLossOfAll | FaultKind::Join => Ok(()),
+            FaultKind::Cut | FaultKind::Loss => {
+                write!(f, " between {node} and {}", node_name(self.other))
+            }
+            FaultKind::Split => write!(f, " of {node} and {}", node_name(self.other)),
+            FaultKind::Move => write!(f, " of a shard to {}", node_name(self.other)),
+            FaultKind::PowerLoss
+            | FaultKind::Kill
+            | FaultKind::Stop
+            | FaultKind::Partition
+            | FaultKind::OneWay
+            | FaultKind::Hold
+            | FaultKind::Pause
+            | FaultKind::Garble
+            | FaultKind::SlowDisk
+            | FaultKind::FailingSync
+            | FaultKind::MissedRead
+            | FaultKind::FullDisk
+            | FaultKind::Wipe
+            | FaultKind::Leave
+            | FaultKind::Corruption
+            | FaultKind::Upgrade
+            | FaultKind::OlderDisk => write!(f, " of {node}"),
+            FaultKind::Jump => write!(f, " of {node} by {:?}", self.jump_size()),
+            FaultKind::SlowDisks => write!(f, " with syncs of {:?}", self.slow_sync()),
         }?;
-        write!(f, " for {:.1} s", self.lasts.as_secs_f64())
+        write!(f, " for {:.1} s", self.duration.as_secs_f64())
     }
 }

@@ -1,6 +1,6 @@
 //! The faults of a run, drawn from its seed before it begins.
 
-use super::{Fault, Kind};
+use super::{Fault, FaultKind};
 use crate::options::pick;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -8,107 +8,112 @@ use rand::seq::SliceRandom as _;
 use std::time::Duration;
 
 /// Calm before the first fault, so that runs have something to lose.
-const FIRST: Duration = Duration::from_secs(3);
+const WARM_UP: Duration = Duration::from_secs(3);
 /// A node that stops in order may take so long; at the fault's end it is killed.
-const STOP_LASTS: Duration = Duration::from_secs(2);
+const STOP_ALLOWANCE: Duration = Duration::from_secs(2);
 /// Between leaps, so that no lease sees two.
-const LEAPS_APART: Duration = Duration::from_secs(2);
+const MIN_JUMP_SPACING: Duration = Duration::from_secs(2);
 /// A copy of a disk that is younger may lack so little that nobody notices.
-const NOTICED: Duration = Duration::from_millis(1500);
+const MIN_BACKUP_AGE: Duration = Duration::from_millis(1500);
 
 /// Draws a run's faults.
-pub(crate) fn plan(rng: &mut StdRng, kinds: &[Kind], nodes: usize, work: Duration) -> Vec<Fault> {
+pub(crate) fn plan(
+    rng: &mut StdRng,
+    kinds: &[FaultKind],
+    nodes: usize,
+    work: Duration,
+) -> Vec<Fault> {
     let mut faults: Vec<Fault> = Vec::new();
     let pause_ms = *pick(rng, &[500, 2000, 6000]);
     let longest_ms: u64 = *pick(rng, &[800, 4000, 12000]);
-    let mut at = FIRST;
+    let mut at = WARM_UP;
     while !kinds.is_empty() {
         at += Duration::from_millis(rng.random_range(50..pause_ms * 2));
-        let mut lasts = Duration::from_millis(rng.random_range(100..longest_ms));
+        let mut duration = Duration::from_millis(rng.random_range(100..longest_ms));
         let kind = *pick(rng, kinds);
-        if kind == Kind::Stop {
-            lasts += STOP_LASTS;
+        if kind == FaultKind::Stop {
+            duration += STOP_ALLOWANCE;
         }
-        if at + lasts > work {
+        if at + duration > work {
             break;
         }
         let node = rng.random_range(0..nodes);
         let other = (node + rng.random_range(1..nodes.max(2))) % nodes;
-        let which = rng.random();
+        let parameter = rng.random();
         if kind.is_once() && faults.iter().any(|fault| fault.kind == kind) {
             continue;
         }
         faults.push(Fault {
             at,
-            lasts,
+            duration,
             kind,
             node,
             other,
-            which,
+            parameter,
         });
     }
     faults
 }
 
 /// Draws faults one at a time, each for long, with some rest behind it: whatever comes of one comes about.
-pub(crate) fn plan_apart(
+pub(crate) fn plan_sequential(
     rng: &mut StdRng,
-    kinds: &[Kind],
+    kinds: &[FaultKind],
     nodes: usize,
     work: Duration,
 ) -> Vec<Fault> {
     let mut faults: Vec<Fault> = Vec::new();
-    let mut at = FIRST;
+    let mut at = WARM_UP;
     while !kinds.is_empty() {
         at += Duration::from_millis(rng.random_range(500..1500));
-        let lasts = Duration::from_millis(rng.random_range(2500..6000));
-        if at + lasts > work {
+        let duration = Duration::from_millis(rng.random_range(2500..6000));
+        if at + duration > work {
             break;
         }
         let node = rng.random_range(0..nodes);
         faults.push(Fault {
             at,
-            lasts,
+            duration,
             kind: *pick(rng, kinds),
             node,
             other: (node + 1) % nodes,
-            which: rng.random(),
+            parameter: rng.random(),
         });
-        at += lasts;
+        at += duration;
     }
     faults
 }
 
 /// Draws faults close to each other, most of them one at a time, and none for long: leaders change often, while there is a majority that can elect them.
-pub(crate) fn plan_close(
+pub(crate) fn plan_frequent(
     rng: &mut StdRng,
-    kinds: &[Kind],
+    kinds: &[FaultKind],
     nodes: usize,
     work: Duration,
 ) -> Vec<Fault> {
     let mut faults: Vec<Fault> = Vec::new();
-    let mut at = FIRST;
+    let mut at = WARM_UP;
     while !kinds.is_empty() {
         at += Duration::from_millis(rng.random_range(100..1500));
         let kind = *pick(rng, kinds);
-        let mut lasts = Duration::from_millis(rng.random_range(200..2500));
-        if kind == Kind::Stop {
-            lasts += STOP_LASTS;
+        let mut duration = Duration::from_millis(rng.random_range(200..2500));
+        if kind == FaultKind::Stop {
+            duration += STOP_ALLOWANCE;
         }
-        if at + lasts > work {
+        if at + duration > work {
             break;
         }
         let node = rng.random_range(0..nodes);
         faults.push(Fault {
             at,
-            lasts,
+            duration,
             kind,
             node,
             other: (node + rng.random_range(1..nodes.max(2))) % nodes,
-            which: rng.random(),
+            parameter: rng.random(),
         });
         if rng.random_bool(0.8) {
-            at += lasts;
+            at += duration;
         }
     }
     faults
@@ -121,45 +126,51 @@ pub(crate) fn plan_upgrades(
     nodes: usize,
     work: Duration,
 ) {
-    let each = work.saturating_sub(FIRST + STOP_LASTS) / u32::try_from(nodes).unwrap_or(u32::MAX);
+    let slot =
+        work.saturating_sub(WARM_UP + STOP_ALLOWANCE) / u32::try_from(nodes).unwrap_or(u32::MAX);
     let mut order: Vec<usize> = (0..nodes).collect();
     order.shuffle(rng);
-    for (place, node) in (0u32..).zip(order) {
+    for (turn_index, node) in (0u32..).zip(order) {
         let fault = Fault {
-            at: FIRST + each * place + each.mul_f64(rng.random_range(0.0..0.7)),
-            lasts: STOP_LASTS + each.mul_f64(rng.random_range(0.0..0.3)),
-            kind: Kind::Upgrade,
+            at: WARM_UP + slot * turn_index + slot.mul_f64(rng.random_range(0.0..0.7)),
+            duration: STOP_ALLOWANCE + slot.mul_f64(rng.random_range(0.0..0.3)),
+            kind: FaultKind::Upgrade,
             node,
             other: node,
-            which: rng.random(),
+            parameter: rng.random(),
         };
-        let place = faults.partition_point(|other| other.at <= fault.at);
-        faults.insert(place, fault);
+        let index = faults.partition_point(|other| other.at <= fault.at);
+        faults.insert(index, fault);
     }
 }
 
 /// Adds copies of one node's disk to a plan, most of them put back after a moment. For each,
 /// another node is cut off, so that what the copy lacks may be on one other disk alone.
-pub(crate) fn plan_copies(rng: &mut StdRng, faults: &mut Vec<Fault>, nodes: usize, work: Duration) {
-    let (node, mut at) = (rng.random_range(0..nodes), FIRST);
+pub(crate) fn plan_restores(
+    rng: &mut StdRng,
+    faults: &mut Vec<Fault>,
+    nodes: usize,
+    work: Duration,
+) {
+    let (node, mut at) = (rng.random_range(0..nodes), WARM_UP);
     loop {
-        let lasts = Duration::from_millis(*pick(rng, &[50, 100, 200, 300, 2000]));
-        let cut_off = lasts + Duration::from_millis(rng.random_range(0..1000));
+        let duration = Duration::from_millis(*pick(rng, &[50, 100, 200, 300, 2000]));
+        let cut_off = duration + Duration::from_millis(rng.random_range(0..1000));
         if at + cut_off >= work {
             break;
         }
         let other = (node + rng.random_range(1..nodes)) % nodes;
-        for (kind, node, lasts) in [
-            (Kind::Partition, other, cut_off),
-            (Kind::OlderDisk, node, lasts),
+        for (kind, node, duration) in [
+            (FaultKind::Partition, other, cut_off),
+            (FaultKind::OlderDisk, node, duration),
         ] {
             faults.push(Fault {
                 at,
-                lasts,
+                duration,
                 kind,
                 node,
                 other: node,
-                which: rng.random(),
+                parameter: rng.random(),
             });
         }
         at += cut_off + Duration::from_millis(rng.random_range(500..2500));
@@ -171,30 +182,31 @@ pub(crate) fn plan_copies(rng: &mut StdRng, faults: &mut Vec<Fault>, nodes: usiz
 pub(crate) fn plan_one(
     rng: &mut StdRng,
     faults: &mut Vec<Fault>,
-    kind: Kind,
+    kind: FaultKind,
     nodes: usize,
     work: Duration,
 ) -> bool {
-    let mut lasts = Duration::from_millis(rng.random_range(100..6000));
-    if kind == Kind::OlderDisk {
-        lasts += NOTICED;
+    let mut duration = Duration::from_millis(rng.random_range(100..6000));
+    if kind == FaultKind::OlderDisk {
+        duration += MIN_BACKUP_AGE;
     }
-    let latest = work.saturating_sub(lasts + FIRST);
-    let at = FIRST + latest.mul_f64(rng.random_range(0.0..1.0));
+    let latest = work.saturating_sub(duration + WARM_UP);
+    let at = WARM_UP + latest.mul_f64(rng.random_range(0.0..1.0));
     let node = rng.random_range(0..nodes);
     let fault = Fault {
         at,
-        lasts,
+        duration,
         kind,
         node,
         other: node,
-        which: rng.random(),
+        parameter: rng.random(),
     };
-    let near = |other: &Fault| other.kind == Kind::Jump && other.at.abs_diff(at) < LEAPS_APART;
-    if latest.is_zero() || (kind == Kind::Jump && faults.iter().any(near)) {
+    let near =
+        |other: &Fault| other.kind == FaultKind::Jump && other.at.abs_diff(at) < MIN_JUMP_SPACING;
+    if latest.is_zero() || (kind == FaultKind::Jump && faults.iter().any(near)) {
         return false;
     }
-    let place = faults.partition_point(|fault| fault.at <= at);
-    faults.insert(place, fault);
+    let index = faults.partition_point(|fault| fault.at <= at);
+    faults.insert(index, fault);
     true
 }

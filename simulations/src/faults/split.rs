@@ -1,13 +1,13 @@
-//! The two sides of a [`Kind::Split`], which follow from who leads when it strikes.
+//! The two sides of a [`FaultKind::Split`], which follow from who leads when it strikes.
 
-use super::{Fault, Kind};
+use super::{Fault, FaultKind};
 use crate::oracle::Oracle;
 use warren_model::ShardId;
 
 /// The fault with the first shard's leader as its node, if it is a split and there is a leader.
-pub(super) fn aimed(fault: Fault, nodes: usize, oracle: &Oracle) -> Fault {
-    match (fault.kind == Kind::Split)
-        .then(|| elected(oracle))
+pub(super) fn target_leader(fault: Fault, nodes: usize, oracle: &Oracle) -> Fault {
+    match (fault.kind == FaultKind::Split)
+        .then(|| latest_leader(oracle))
         .flatten()
     {
         Some(node) => Fault {
@@ -20,12 +20,12 @@ pub(super) fn aimed(fault: Fault, nodes: usize, oracle: &Oracle) -> Fault {
 }
 
 /// The node that a split's greater side has elected, if it has.
-pub(super) fn rival(split: &Fault, oracle: &Oracle) -> Option<usize> {
-    elected(oracle).filter(|node| ![split.node, split.other].contains(node))
+pub(super) fn majority_leader(split: &Fault, oracle: &Oracle) -> Option<usize> {
+    latest_leader(oracle).filter(|node| ![split.node, split.other].contains(node))
 }
 
 /// The node that has won the first shard's latest election. It need not have told anybody yet.
-fn elected(oracle: &Oracle) -> Option<usize> {
+fn latest_leader(oracle: &Oracle) -> Option<usize> {
     let winners = oracle.running().into_iter().filter_map(|(number, node)| {
         let status = node.shard_status(ShardId(0))?;
         (status.leader == Some(node.id())).then_some((status.term, number))

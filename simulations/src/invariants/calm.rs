@@ -1,59 +1,65 @@
 //! Calm, in which queues promise more: deadlines are not late, and nothing comes twice.
 //!
-//! The cluster is calm from [`SETTLING`] after the last fault, lost lease or change of a shard's
+//! The cluster is calm from [`SETTLING_TIME`] after the last fault, lost lease or change of a shard's
 //! leader. Leaders are looked at only now and then, so a breach counts once the calm has outlasted
-//! it by [`HINDSIGHT`].
+//! it by [`DETECTION_DELAY`].
 
 use super::SeenShard;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Links carry again, and work that waited is done, so long after a disturbance.
-const SETTLING: Duration = Duration::from_secs(2);
+const SETTLING_TIME: Duration = Duration::from_secs(2);
 /// A change of a leader is seen within this time.
-const HINDSIGHT: Duration = Duration::from_millis(500);
+const DETECTION_DELAY: Duration = Duration::from_millis(500);
 
 /// An observation that breaks a queue's rule.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Breach {
-    pub(crate) what: String,
+    pub(crate) description: String,
     /// Any disturbance from this time on excuses it. None: nothing does.
-    pub(crate) calm_from: Option<Duration>,
+    pub(crate) steady_from: Option<Duration>,
 }
 
 pub(crate) type Verdict = Result<(), Breach>;
 
 impl Breach {
-    pub(crate) fn always(what: String) -> Verdict {
-        let calm_from = None;
-        Err(Self { what, calm_from })
+    pub(crate) fn always(description: String) -> Verdict {
+        let steady_from = None;
+        Err(Self {
+            description,
+            steady_from,
+        })
     }
 
-    pub(crate) fn in_calm(from: Duration, what: String) -> Verdict {
-        let calm_from = Some(from);
-        Err(Self { what, calm_from })
+    pub(crate) fn in_steady_state(from: Duration, description: String) -> Verdict {
+        let steady_from = Some(from);
+        Err(Self {
+            description,
+            steady_from,
+        })
     }
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Calm {
+pub(crate) struct SteadyState {
     /// The end of the last disturbance, which may lie ahead.
-    stirred: Duration,
+    disturbed_until: Duration,
     shards: BTreeMap<u16, SeenShard>,
     /// Breaches that wait for hindsight, each with the time at which it was seen.
     suspicions: VecDeque<(Duration, Breach)>,
 }
 
-impl Calm {
-    pub(crate) fn stir(&mut self, until: Duration) {
-        self.stirred = self.stirred.max(until);
+impl SteadyState {
+    pub(crate) fn extend_disturbance(&mut self, until: Duration) {
+        self.disturbed_until = self.disturbed_until.max(until);
     }
 
     /// Takes the shards whose leaders all nodes agree on.
-    pub(crate) fn saw(&mut self, now: Duration, shards: &BTreeMap<u16, SeenShard>) {
+    pub(crate) fn observe_shards(&mut self, now: Duration, shards: &BTreeMap<u16, SeenShard>) {
         let will_move = |shard: &SeenShard| Some(shard.leader) != shard.preferred;
         if *shards != self.shards || shards.values().any(will_move) {
-            self.stir(now);
+            self.extend_disturbance(now);
         }
         self.shards.extend(shards.clone());
     }
@@ -64,16 +70,16 @@ impl Calm {
 
     /// Finds a breach that nothing excuses. `disturbed`: the oracle's last disturbance.
     pub(crate) fn check(&mut self, now: Duration, disturbed: Duration) -> Result<(), String> {
-        self.stir(disturbed);
+        self.extend_disturbance(disturbed);
         while let Some((at, breach)) = self
             .suspicions
-            .pop_front_if(|(at, _)| *at + HINDSIGHT <= now)
+            .pop_front_if(|(at, _)| *at + DETECTION_DELAY <= now)
         {
-            let began = self.stirred.saturating_add(SETTLING);
-            if breach.calm_from >= Some(began) {
+            let began = self.disturbed_until.saturating_add(SETTLING_TIME);
+            if breach.steady_from >= Some(began) {
                 return Err(format!(
                     "{}, at {at:?} in calm since {began:?}",
-                    breach.what
+                    breach.description
                 ));
             }
         }
@@ -96,20 +102,23 @@ mod tests {
     }
 
     #[test]
-    fn a_breach_counts_unless_a_fault_or_a_leader_excuses_it_in_hindsight() {
+    fn breach_is_tolerated_only_near_fault_or_leader_change() {
         let at = Duration::from_secs;
-        let is_excused = |fault_s, shards| {
-            let mut calm = Calm::default();
-            calm.saw(at(1), &led_by(1, 1));
-            calm.suspect(at(9), Breach::in_calm(at(5), "late".into()).unwrap_err());
-            assert_eq!(calm.check(at(9), at(0)), Ok(()));
-            calm.saw(at(10), &shards);
-            calm.check(at(10), at(fault_s)).is_ok()
+        let is_tolerated = |fault_s, shards| {
+            let mut steady = SteadyState::default();
+            steady.observe_shards(at(1), &led_by(1, 1));
+            steady.suspect(
+                at(9),
+                Breach::in_steady_state(at(5), "late".into()).unwrap_err(),
+            );
+            assert_eq!(steady.check(at(9), at(0)), Ok(()));
+            steady.observe_shards(at(10), &shards);
+            steady.check(at(10), at(fault_s)).is_ok()
         };
-        assert!(!is_excused(3, led_by(1, 1)));
-        assert!(is_excused(4, led_by(1, 1)) && is_excused(10, led_by(1, 1)));
+        assert!(!is_tolerated(3, led_by(1, 1)));
+        assert!(is_tolerated(4, led_by(1, 1)) && is_tolerated(10, led_by(1, 1)));
         for shards in [led_by(2, 2), led_by(1, 2), BTreeMap::new()] {
-            assert!(is_excused(0, shards));
+            assert!(is_tolerated(0, shards));
         }
     }
 }

@@ -13,9 +13,9 @@ const EARLY_MAX: Duration = Duration::from_millis(2);
 /// An event that is due some time after a client's request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
-    pub(crate) asked: Duration,
-    pub(crate) answered: Option<Duration>,
-    pub(crate) span: Duration,
+    pub(crate) requested_at: Duration,
+    pub(crate) responded_at: Option<Duration>,
+    pub(crate) delay: Duration,
 }
 
 impl Deadline {
@@ -23,24 +23,27 @@ impl Deadline {
     pub(crate) const LATE_MAX: Duration = Duration::from_secs(1);
 
     /// The event has happened by now.
-    pub(crate) fn came(&self, event: impl Display, now: Duration) -> Verdict {
-        let (took, span) = (now - self.asked, self.span);
-        if took + EARLY_MAX < span {
-            return Breach::always(format!("{event} came after {took:?}, and not {span:?}"));
+    pub(crate) fn check_not_early(&self, event: impl Display, now: Duration) -> Verdict {
+        let (took, delay) = (now - self.requested_at, self.delay);
+        if took + EARLY_MAX < delay {
+            return Breach::always(format!("{event} came after {took:?}, and not {delay:?}"));
         }
         Ok(())
     }
 
     /// The event had not happened at this time. A disturbance may begin a span anew, so only a
     /// whole span in calm counts.
-    pub(crate) fn had_not_come(&self, event: impl Display, at: Duration) -> Verdict {
-        let from = at.saturating_sub(self.span + Self::LATE_MAX);
-        match self.answered.filter(|answered| *answered < from) {
+    pub(crate) fn check_not_late(&self, event: impl Display, at: Duration) -> Verdict {
+        let from = at.saturating_sub(self.delay + Self::LATE_MAX);
+        match self
+            .responded_at
+            .filter(|responded_at| *responded_at < from)
+        {
             Some(answered) => {
-                let (took, span) = (at - answered, self.span);
-                let what =
-                    format!("{event} is due after {span:?}, and had not come after {took:?}");
-                Breach::in_calm(from, what)
+                let (took, delay) = (at - answered, self.delay);
+                let description =
+                    format!("{event} is due after {delay:?}, and had not come after {took:?}");
+                Breach::in_steady_state(from, description)
             }
             None => Ok(()),
         }
@@ -52,19 +55,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn early_counts_always_from_the_request_and_late_in_calm_from_the_answer() {
+    fn early_is_measured_from_request_and_late_from_response() {
         let at = Duration::from_secs;
         let mut deadline = Deadline {
-            asked: at(1),
-            answered: None,
-            span: at(3),
+            requested_at: at(1),
+            responded_at: None,
+            delay: at(3),
         };
-        assert_eq!(deadline.came("it", at(3)).unwrap_err().calm_from, None);
-        assert_eq!(deadline.came("it", at(4)), Ok(()));
-        assert_eq!(deadline.had_not_come("it", at(60)), Ok(()));
-        deadline.answered = Some(at(2));
-        assert_eq!(deadline.had_not_come("it", at(6)), Ok(()));
-        let late = deadline.had_not_come("it", at(9)).unwrap_err();
-        assert_eq!(late.calm_from, Some(at(5)));
+        assert_eq!(
+            deadline
+                .check_not_early("it", at(3))
+                .unwrap_err()
+                .steady_from,
+            None
+        );
+        assert_eq!(deadline.check_not_early("it", at(4)), Ok(()));
+        assert_eq!(deadline.check_not_late("it", at(60)), Ok(()));
+        deadline.responded_at = Some(at(2));
+        assert_eq!(deadline.check_not_late("it", at(6)), Ok(()));
+        let late = deadline.check_not_late("it", at(9)).unwrap_err();
+        assert_eq!(late.steady_from, Some(at(5)));
     }
 }

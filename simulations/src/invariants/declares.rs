@@ -42,7 +42,7 @@ impl fmt::Display for Fact {
 }
 
 impl Fact {
-    fn holds_in(&self, table: &Table) -> bool {
+    fn exists_in(&self, table: &Table) -> bool {
         match self {
             Self::Exchange(name) => table.exchange(VHOST, name).is_some(),
             Self::Queue(name) => table.queue(VHOST, name).is_some(),
@@ -86,7 +86,7 @@ impl Declares {
     }
 
     /// It may change from now on, or nobody knows any more.
-    pub fn doubt(&mut self, fact: &Fact) {
+    pub fn retract(&mut self, fact: &Fact) {
         self.established.remove(fact);
     }
 
@@ -123,7 +123,7 @@ impl Declares {
         self.checks += facts.len() as u64;
         match facts
             .into_iter()
-            .find(|(fact, exists)| fact.holds_in(table) != *exists)
+            .find(|(fact, exists)| fact.exists_in(table) != *exists)
         {
             None => Ok(()),
             Some((fact, exists)) => Err(format!(
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_without_what_was_answered_is_found() {
+    fn table_missing_acknowledged_declare_is_detected() {
         let table = Table::new();
         let queue = Fact::Queue("q".into());
         let mut declares = Declares::new(1);
@@ -160,7 +160,7 @@ mod tests {
             declares.check_routing(0, &table, true).is_err(),
             "all facts are checked when asked for"
         );
-        declares.doubt(&queue);
+        declares.retract(&queue);
         declares.check_routing(0, &table, true).unwrap();
     }
 }

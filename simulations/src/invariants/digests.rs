@@ -15,23 +15,23 @@ impl Digests {
     pub const NAME: &str = "equal-digests";
 
     /// A node's table has moved on.
-    pub(crate) fn seen(&mut self, node: &str, table: &Table) -> Result<(), String> {
-        self.take(node, table.index(), table.digest())
+    pub(crate) fn observe(&mut self, node: &str, table: &Table) -> Result<(), String> {
+        self.check_digest(node, table.index(), table.digest())
     }
 
-    fn take(&mut self, node: &str, index: u64, digest: [u8; 32]) -> Result<(), String> {
-        let (known, by) = self
+    fn check_digest(&mut self, node: &str, index: u64, digest: [u8; 32]) -> Result<(), String> {
+        let (expected, first_node) = self
             .seen
             .entry(index)
             .or_insert_with(|| (digest, node.to_owned()));
-        self.compared += u64::from(by != node);
-        if *known == digest {
+        self.compared += u64::from(first_node != node);
+        if *expected == digest {
             return Ok(());
         }
         Err(format!(
-            "at index {index} the table of {node} has digest {}, but that of {by} had {}",
+            "at index {index} the table of {node} has digest {}, but that of {first_node} had {}",
             hex(&digest),
-            hex(known)
+            hex(expected)
         ))
     }
 
@@ -55,14 +55,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_differing_digest_is_found_at_its_index_only() {
+    fn different_digest_at_same_index_is_detected() {
         let mut digests = Digests::default();
-        digests.take("n1", 5, [1; 32]).unwrap();
-        digests.take("n2", 5, [1; 32]).unwrap();
-        digests.take("n2", 6, [2; 32]).unwrap();
+        digests.check_digest("n1", 5, [1; 32]).unwrap();
+        digests.check_digest("n2", 5, [1; 32]).unwrap();
+        digests.check_digest("n2", 6, [2; 32]).unwrap();
         assert!(
             digests
-                .take("n1", 6, [1; 32])
+                .check_digest("n1", 6, [1; 32])
                 .unwrap_err()
                 .contains("index 6")
         );

@@ -4,12 +4,12 @@ use std::time::Duration;
 use warren_routing::Table;
 
 /// How long, in calm, the name of an exclusive queue may stay taken after its connection was lost.
-const SOON: Duration = Duration::from_secs(20);
+const DELETION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How it was with the names.
 #[derive(Debug, Default)]
 pub struct Exclusives {
-    taken_over: u64,
+    reclaimed: u64,
 }
 
 impl Exclusives {
@@ -17,28 +17,33 @@ impl Exclusives {
     pub const NAME: &str = "exclusive-queues";
 
     /// A name is still taken, so long after its connection was lost; nothing has happened to the cluster for `calm`.
-    pub fn still_taken(&self, queue: &str, waited: Duration, calm: Duration) -> Result<(), String> {
-        if waited.min(calm) < SOON {
+    pub fn check_still_locked(
+        &self,
+        queue: &str,
+        waited: Duration,
+        steady: Duration,
+    ) -> Result<(), String> {
+        if waited.min(steady) < DELETION_TIMEOUT {
             return Ok(());
         }
         Err(format!(
-            "exclusive queue '{queue}' is still there {waited:?} after its connection was lost, although nothing has happened for {calm:?}"
+            "exclusive queue '{queue}' is still there {waited:?} after its connection was lost, although nothing has happened for {steady:?}"
         ))
     }
 
     /// A name was free again.
-    pub fn taken_over(&mut self) {
-        self.taken_over += 1;
+    pub fn record_reclaimed(&mut self) {
+        self.reclaimed += 1;
     }
 
     /// How often a name was taken again.
     #[must_use]
-    pub fn times_taken_over(&self) -> u64 {
-        self.taken_over
+    pub fn reclaimed_count(&self) -> u64 {
+        self.reclaimed
     }
 
     /// The exclusive queues in a table, when there should be none.
-    pub(crate) fn left_in(node: &str, table: &Table) -> Result<(), String> {
+    pub(crate) fn check_none_left(node: &str, table: &Table) -> Result<(), String> {
         match table.queues("/").find(|queue| queue.exclusive.is_some()) {
             None => Ok(()),
             Some(queue) => Err(format!(
@@ -54,14 +59,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_may_stay_taken_for_a_while_only() {
+    fn lock_outliving_timeout_in_steady_state_is_detected() {
         let (exclusives, short, long) = (
             Exclusives::default(),
             Duration::from_secs(5),
             Duration::from_secs(30),
         );
-        exclusives.still_taken("q", short, long).unwrap();
-        exclusives.still_taken("q", long, short).unwrap();
-        assert!(exclusives.still_taken("q", long, long).is_err());
+        exclusives.check_still_locked("q", short, long).unwrap();
+        exclusives.check_still_locked("q", long, short).unwrap();
+        assert!(exclusives.check_still_locked("q", long, long).is_err());
     }
 }

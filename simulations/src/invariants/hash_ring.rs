@@ -12,12 +12,12 @@ const VHOST: &str = "/";
 /// Destinations with their weights, sorted.
 type Members = Vec<(String, Vec<u8>)>;
 /// The queue of each key.
-type Map = Vec<String>;
+type KeyMapping = Vec<String>;
 
 /// The mappings seen for each exchange.
 #[derive(Debug, Default)]
 pub struct HashRing {
-    maps: BTreeMap<(String, Members), Map>,
+    maps: BTreeMap<(String, Members), KeyMapping>,
     latest: BTreeMap<String, Members>,
     compared: u64,
 }
@@ -44,7 +44,12 @@ impl HashRing {
             if members.is_empty() {
                 continue;
             }
-            self.take(node, exchange.name, members, map(table, exchange.name))?;
+            self.check_mapping(
+                node,
+                exchange.name,
+                members,
+                route_sample_keys(table, exchange.name),
+            )?;
         }
         Ok(())
     }
@@ -55,42 +60,44 @@ impl HashRing {
         self.compared
     }
 
-    fn take(
+    fn check_mapping(
         &mut self,
         node: &str,
         exchange: &str,
         members: Members,
-        map: Map,
+        map: KeyMapping,
     ) -> Result<(), String> {
         let name = (exchange.to_owned(), members.clone());
-        if let Some(known) = self.maps.get(&name) {
+        if let Some(earlier) = self.maps.get(&name) {
             self.compared += 1;
-            if let Some(key) = (0..KEYS).find(|key| known[*key] != map[*key]) {
+            if let Some(key) = (0..KEYS).find(|key| earlier[*key] != map[*key]) {
                 return Err(format!(
                     "on {node}, exchange '{exchange}' takes key '{}' to '{}', but with the same bindings it once went to '{}'",
                     key_name(key),
                     map[key],
-                    known[key]
+                    earlier[key]
                 ));
             }
         } else if let Some(before) = self.latest.get(exchange)
-            && let Some(known) = self.maps.get(&(exchange.to_owned(), before.clone()))
+            && let Some(earlier) = self.maps.get(&(exchange.to_owned(), before.clone()))
         {
             self.compared += 1;
             // A queue whose weights have changed counts as both gone and new.
-            let stays = |queue: &String| {
+            let is_unchanged = |queue: &String| {
                 members
                     .iter()
                     .filter(|(name, _)| name == queue)
                     .eq(before.iter().filter(|(name, _)| name == queue))
             };
-            if let Some(key) = (0..KEYS)
-                .find(|key| known[*key] != map[*key] && stays(&known[*key]) && stays(&map[*key]))
-            {
+            if let Some(key) = (0..KEYS).find(|key| {
+                earlier[*key] != map[*key]
+                    && is_unchanged(&earlier[*key])
+                    && is_unchanged(&map[*key])
+            }) {
                 return Err(format!(
                     "on {node}, a change of other bindings of exchange '{exchange}' has moved key '{}' from '{}' to '{}'",
                     key_name(key),
-                    known[key],
+                    earlier[key],
                     map[key]
                 ));
             }
@@ -105,7 +112,7 @@ fn key_name(key: usize) -> String {
     format!("key{key}")
 }
 
-fn map(table: &Table, exchange: &str) -> Map {
+fn route_sample_keys(table: &Table, exchange: &str) -> KeyMapping {
     let mut route = Route::default();
     let of = |key| {
         let key = key_name(key);
@@ -140,7 +147,7 @@ mod tests {
             .collect()
     }
 
-    fn map(queue: impl Fn(usize) -> &'static str) -> Map {
+    fn map(queue: impl Fn(usize) -> &'static str) -> KeyMapping {
         (0..KEYS).map(|key| queue(key).to_owned()).collect()
     }
 
@@ -148,7 +155,7 @@ mod tests {
     fn keys_move_only_with_bindings() {
         let mut ring = HashRing::default();
         let two = map(|key| if key % 2 == 0 { "a" } else { "b" });
-        ring.take("n1", "x", members(&["a", "b"]), two.clone())
+        ring.check_mapping("n1", "x", members(&["a", "b"]), two.clone())
             .unwrap();
         let three = map(|key| {
             if key % 3 == 0 {
@@ -159,16 +166,16 @@ mod tests {
                 "b"
             }
         });
-        ring.take("n1", "x", members(&["a", "b", "c"]), three)
+        ring.check_mapping("n1", "x", members(&["a", "b", "c"]), three)
             .unwrap();
         assert!(
-            ring.take("n2", "x", members(&["a", "b"]), map(|_| "a"))
+            ring.check_mapping("n2", "x", members(&["a", "b"]), map(|_| "a"))
                 .unwrap_err()
                 .contains("same bindings")
         );
         let swapped = map(|key| if key % 2 == 0 { "b" } else { "a" });
         assert!(
-            ring.take("n1", "x", members(&["a", "b", "d"]), swapped)
+            ring.check_mapping("n1", "x", members(&["a", "b", "d"]), swapped)
                 .unwrap_err()
                 .contains("other bindings")
         );

@@ -13,25 +13,25 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long after a suspicious delivery the holder's connection may still be found to have ended.
-const PATIENCE: Duration = Duration::from_secs(3);
+const SUSPICION_DELAY: Duration = Duration::from_secs(3);
 /// An acknowledgement is sure to be in the log when its connection lives on for so long.
-const SURE: Duration = Duration::from_secs(10);
+const ACK_COMMIT_TIME: Duration = Duration::from_secs(10);
 
 /// A consumer's handling of a delivered message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Doing {
-    Holds,
+enum Settlement {
+    Unacked,
     Acknowledged(Duration),
     /// It needed no acknowledgement: its node settles it.
-    Given,
-    PutBack,
+    NoAck,
+    Requeued,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Holder {
     connection: u32,
     since: Duration,
-    doing: Doing,
+    settlement: Settlement,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,20 +48,20 @@ struct Suspicion {
     other: (u32, Duration),
     due: Duration,
     /// The connection's end is no excuse.
-    given: bool,
-    what: String,
+    no_ack: bool,
+    description: String,
 }
 
 /// The holder of each message.
 #[derive(Debug, Default)]
-pub struct Holds {
+pub struct UnackedTracker {
     holders: BTreeMap<String, BTreeMap<MessageId, Holder>>,
     connections: BTreeMap<u32, Connection>,
     suspicions: Vec<Suspicion>,
-    again: u64,
+    repeated_deliveries: u64,
 }
 
-impl Holds {
+impl UnackedTracker {
     /// Its name.
     pub const NAME: &str = "holds";
 
@@ -84,7 +84,7 @@ impl Holds {
         let holder = Holder {
             connection,
             since: now,
-            doing: Doing::Holds,
+            settlement: Settlement::Unacked,
         };
         let of_queue = match self.holders.get_mut(queue) {
             Some(of_queue) => of_queue,
@@ -93,28 +93,30 @@ impl Holds {
         let Some(before) = of_queue.insert(id, holder) else {
             return;
         };
-        self.again += 1;
+        self.repeated_deliveries += 1;
         let Some(held_on) = self.connections.get(&before.connection) else {
             return;
         };
-        let (counts, how) = match before.doing {
-            Doing::PutBack => (false, String::new()),
-            Doing::Given => (true, "needed not to acknowledge it".to_owned()),
-            Doing::Holds => (held_on.ended.is_none(), "still holds it".to_owned()),
-            Doing::Acknowledged(at) => (
-                held_on.ended.is_none_or(|ended| ended > at + SURE),
+        let (is_suspicious, state) = match before.settlement {
+            Settlement::Requeued => (false, String::new()),
+            Settlement::NoAck => (true, "needed not to acknowledge it".to_owned()),
+            Settlement::Unacked => (held_on.ended.is_none(), "still holds it".to_owned()),
+            Settlement::Acknowledged(at) => (
+                held_on
+                    .ended
+                    .is_none_or(|ended| ended > at + ACK_COMMIT_TIME),
                 format!("acknowledged it at {at:?}"),
             ),
         };
-        if counts {
+        if is_suspicious {
             self.suspicions.push(Suspicion {
                 connection: before.connection,
                 since: before.since,
                 other: (connection, now),
-                due: now + PATIENCE,
-                given: before.doing == Doing::Given,
-                what: format!(
-                    "queue '{queue}' delivered message {id} at {now:?} to consumer {connection}, although consumer {} at {}, which got it at {:?}, {how}",
+                due: now + SUSPICION_DELAY,
+                no_ack: before.settlement == Settlement::NoAck,
+                description: format!(
+                    "queue '{queue}' delivered message {id} at {now:?} to consumer {connection}, although consumer {} at {}, which got it at {:?}, {state}",
                     before.connection,
                     node_name(held_on.node),
                     before.since
@@ -129,30 +131,36 @@ impl Holds {
         queue: &str,
         id: MessageId,
         connection: u32,
-        put_back: bool,
+        requeued: bool,
         now: Duration,
     ) {
-        let doing = if put_back {
-            Doing::PutBack
+        let settlement = if requeued {
+            Settlement::Requeued
         } else {
-            Doing::Acknowledged(now)
+            Settlement::Acknowledged(now)
         };
-        self.does(queue, id, connection, doing);
+        self.set_settlement(queue, id, connection, settlement);
     }
 
     /// A consumer has got a message that it need not acknowledge.
-    pub(crate) fn given(&mut self, queue: &str, id: MessageId, connection: u32) {
-        self.does(queue, id, connection, Doing::Given);
+    pub(crate) fn settled_no_ack(&mut self, queue: &str, id: MessageId, connection: u32) {
+        self.set_settlement(queue, id, connection, Settlement::NoAck);
     }
 
-    fn does(&mut self, queue: &str, id: MessageId, connection: u32, doing: Doing) {
+    fn set_settlement(
+        &mut self,
+        queue: &str,
+        id: MessageId,
+        connection: u32,
+        settlement: Settlement,
+    ) {
         let held = self
             .holders
             .get_mut(queue)
             .and_then(|of_queue| of_queue.get_mut(&id))
             .filter(|holder| holder.connection == connection);
         if let Some(holder) = held {
-            holder.doing = doing;
+            holder.settlement = settlement;
         }
     }
 
@@ -183,11 +191,11 @@ impl Holds {
                 .get(&other)
                 .is_some_and(|other| has_ended(other) && faulted(other.node, at));
             let ended = has_ended(connection);
-            if (suspicion.given || !ended)
+            if (suspicion.no_ack || !ended)
                 && !faulted(connection.node, suspicion.since)
                 && !came_late
             {
-                return Err(suspicion.what);
+                return Err(suspicion.description);
             }
         }
         Ok(())
@@ -195,8 +203,8 @@ impl Holds {
 
     /// How many deliveries were not the first.
     #[must_use]
-    pub fn again(&self) -> u64 {
-        self.again
+    pub fn repeated_deliveries(&self) -> u64 {
+        self.repeated_deliveries
     }
 }
 
@@ -213,8 +221,8 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    fn held() -> Holds {
-        let mut holds = Holds::default();
+    fn with_unacked_message() -> UnackedTracker {
+        let mut holds = UnackedTracker::default();
         holds.opened(1, 0);
         holds.opened(2, 1);
         holds.delivered("q", ID, 1, at(1));
@@ -222,26 +230,26 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_is_not_delivered_again() {
-        let mut holds = held();
+    fn redelivery_of_unacked_message_is_detected() {
+        let mut holds = with_unacked_message();
         holds.delivered("q", ID, 2, at(2));
         holds.check(at(4), |_, _| false).unwrap();
         assert!(holds.check(at(5), |_, _| false).is_err());
-        let mut holds = held();
+        let mut holds = with_unacked_message();
         holds.delivered("q", ID, 2, at(2));
         holds
             .check(at(5), |node, since| node == 0 && since == at(1))
             .unwrap();
-        let mut holds = held();
+        let mut holds = with_unacked_message();
         holds.delivered("q", ID, 2, at(2));
         holds.ended(1, at(4));
         holds.check(at(5), |_, _| false).unwrap();
     }
 
     #[test]
-    fn what_reaches_a_consumer_late_that_is_counted_out_is_excused() {
+    fn late_delivery_through_faulted_node_is_tolerated() {
         let late = |ended: Option<Duration>, faulted: Option<usize>| {
-            let mut holds = held();
+            let mut holds = with_unacked_message();
             holds.delivered("q", ID, 2, at(2));
             if let Some(ended) = ended {
                 holds.ended(2, ended);
@@ -254,25 +262,25 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_does_not_come_again_and_what_was_put_back_may() {
-        let mut holds = held();
+    fn redelivery_is_detected_after_ack_but_allowed_after_requeue() {
+        let mut holds = with_unacked_message();
         holds.settled("q", ID, 1, false, at(2));
         holds.ended(1, at(20));
         holds.delivered("q", ID, 2, at(30));
         holds.check(at(40), |_, _| false).unwrap();
-        let mut holds = held();
+        let mut holds = with_unacked_message();
         holds.settled("q", ID, 1, false, at(2));
         holds.delivered("q", ID, 2, at(30));
         assert!(holds.check(at(40), |_, _| false).is_err());
-        let mut holds = held();
-        holds.given("q", ID, 1);
+        let mut holds = with_unacked_message();
+        holds.settled_no_ack("q", ID, 1);
         holds.ended(1, at(2));
         holds.delivered("q", ID, 2, at(3));
         assert!(holds.check(at(40), |_, _| false).is_err());
-        let mut holds = held();
+        let mut holds = with_unacked_message();
         holds.settled("q", ID, 1, true, at(2));
         holds.delivered("q", ID, 1, at(3));
         holds.check(at(40), |_, _| false).unwrap();
-        assert_eq!(holds.again(), 1);
+        assert_eq!(holds.repeated_deliveries(), 1);
     }
 }

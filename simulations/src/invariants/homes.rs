@@ -1,6 +1,6 @@
 //! Queues in a node's memory (exclusive, not durable) exist only while that incarnation of the node is up: at every applied index.
 
-use warren_model::command::Place;
+use warren_model::command::QueueLocation;
 use warren_routing::Table;
 
 /// The check; it needs no memory.
@@ -15,8 +15,8 @@ impl Homes {
     pub(crate) fn check(&self, node: &str, table: &Table) -> Result<(), String> {
         for queue in table.queues("/") {
             let homes = match queue.place {
-                Place::Shard(_) => None,
-                Place::Node(home, incarnation) => Some((home, incarnation)),
+                QueueLocation::Shard(_) => None,
+                QueueLocation::Node(home, incarnation) => Some((home, incarnation)),
             };
             let session = queue
                 .exclusive

@@ -12,7 +12,7 @@ use crate::message::MessageId;
 use std::collections::BTreeSet;
 
 /// How a queue's leader that cannot be reached, or that cannot say for certain, is reported.
-const NOBODY_ANSWERS: &str = "down or inaccessible";
+const LEADER_UNAVAILABLE: &str = "down or inaccessible";
 
 /// A question to a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,7 +32,7 @@ pub enum Inspection {
 
 /// The queue's answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum InspectionResponse {
     /// So many ready messages, and consumers.
     Counts(u64, u32),
     /// So many messages are removed.
@@ -45,62 +45,62 @@ pub enum Answer {
 
 /// Bounds on a queue's ready messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Ready {
-    least: u64,
-    most: u64,
+struct ReadyBounds {
+    min: u64,
+    max: u64,
 }
 
 /// The known state of a queue before a question.
 #[derive(Clone, Copy, Debug)]
-pub struct Before {
-    ready: Ready,
+pub struct QueueBounds {
+    ready: ReadyBounds,
     /// The number of messages that the consumer may be sent besides those it holds.
-    on_its_way_max: usize,
+    in_flight_max: usize,
 }
 
 /// A queue as its only clients know it. While something is asked, nothing is published, acknowledged or put back.
 #[derive(Debug)]
-pub struct Inspected {
+pub struct QueueModel {
     queue: String,
     /// The consumer holds so many messages at most.
     prefetch: usize,
     /// Published, perhaps, and neither delivered nor purged: may be ready.
-    open: BTreeSet<MessageId>,
+    maybe_ready: BTreeSet<MessageId>,
     /// Published, perhaps, and not even known by name.
     unnamed: u64,
     /// In the queue for certain, ready or not.
-    there: BTreeSet<MessageId>,
+    present: BTreeSet<MessageId>,
     /// The messages that the consumer holds.
-    held: BTreeSet<MessageId>,
+    unacked: BTreeSet<MessageId>,
     /// Put back, and not delivered again: a purge may come before that.
-    put_back: BTreeSet<MessageId>,
+    requeued: BTreeSet<MessageId>,
     /// Not purged if it was on its way to the consumer just then.
-    stray: BTreeSet<MessageId>,
+    maybe_unpurged: BTreeSet<MessageId>,
     /// How many of those there may be at most.
-    stray_max: usize,
+    unpurged_max: usize,
 }
 
-impl Inspected {
+impl QueueModel {
     /// A queue that is new and empty, with a consumer.
     #[must_use]
     pub fn new(queue: &str, prefetch: u16) -> Self {
         Self {
             queue: queue.to_owned(),
             prefetch: prefetch.into(),
-            open: BTreeSet::new(),
+            maybe_ready: BTreeSet::new(),
             unnamed: 0,
-            there: BTreeSet::new(),
-            held: BTreeSet::new(),
-            put_back: BTreeSet::new(),
-            stray: BTreeSet::new(),
-            stray_max: 0,
+            present: BTreeSet::new(),
+            unacked: BTreeSet::new(),
+            requeued: BTreeSet::new(),
+            maybe_unpurged: BTreeSet::new(),
+            unpurged_max: 0,
         }
     }
 
     /// A message was published.
     pub fn published(&mut self, id: MessageId) {
-        if !self.held.contains(&id) {
-            self.open.insert(id);
+        if !self.unacked.contains(&id) {
+            self.maybe_ready.insert(id);
         }
     }
 
@@ -111,51 +111,51 @@ impl Inspected {
 
     /// A message that was published is safe.
     pub fn confirmed(&mut self, id: MessageId) {
-        self.there.insert(id);
+        self.present.insert(id);
     }
 
     /// A message has come to the consumer.
     pub fn delivered(&mut self, id: MessageId) {
-        self.open.remove(&id);
-        self.put_back.remove(&id);
-        if self.stray.remove(&id) {
-            self.stray_max = self.stray_max.saturating_sub(1);
+        self.maybe_ready.remove(&id);
+        self.requeued.remove(&id);
+        if self.maybe_unpurged.remove(&id) {
+            self.unpurged_max = self.unpurged_max.saturating_sub(1);
         }
-        self.there.insert(id);
-        self.held.insert(id);
+        self.present.insert(id);
+        self.unacked.insert(id);
     }
 
     /// The consumer has acknowledged a message.
     pub fn acknowledged(&mut self, id: MessageId) {
-        self.held.remove(&id);
-        self.there.remove(&id);
+        self.unacked.remove(&id);
+        self.present.remove(&id);
     }
 
     /// The consumer has put a message back.
-    pub fn put_back(&mut self, id: MessageId) {
-        self.held.remove(&id);
-        self.put_back.insert(id);
-        self.open.insert(id);
+    pub fn requeued(&mut self, id: MessageId) {
+        self.unacked.remove(&id);
+        self.requeued.insert(id);
+        self.maybe_ready.insert(id);
     }
 
     /// Messages are ready in the queue, for certain: what the consumer holds, or is being sent,
     /// does not keep it from being deleted as empty.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        self.before().ready.least > 0
+        self.bounds().ready.min > 0
     }
 
     /// To be asked for before something is asked: what comes meanwhile may come before or after the answer is made.
     #[must_use]
-    pub fn before(&self) -> Before {
-        let strays = self.stray.len().min(self.stray_max);
-        Before {
-            ready: Ready {
+    pub fn bounds(&self) -> QueueBounds {
+        let unpurged = self.maybe_unpurged.len().min(self.unpurged_max);
+        QueueBounds {
+            ready: ReadyBounds {
                 // As much as it may have at most may be with the consumer.
-                least: self.there.len().saturating_sub(self.prefetch) as u64,
-                most: (self.open.len() + strays) as u64 + self.unnamed,
+                min: self.present.len().saturating_sub(self.prefetch) as u64,
+                max: (self.maybe_ready.len() + unpurged) as u64 + self.unnamed,
             },
-            on_its_way_max: self.prefetch.saturating_sub(self.held.len()),
+            in_flight_max: self.prefetch.saturating_sub(self.unacked.len()),
         }
     }
 
@@ -163,22 +163,24 @@ impl Inspected {
     ///
     /// # Errors
     /// A description of the violation.
-    pub fn answered(
+    pub fn check_response(
         &mut self,
-        before: Before,
-        asked: Inspection,
-        answer: &Answer,
+        before: QueueBounds,
+        request: Inspection,
+        response: &InspectionResponse,
     ) -> Result<(), String> {
-        match answer {
-            Answer::Counts(ready, consumers) => self.check_counts(before, *ready, *consumers),
-            Answer::Purged(count) => {
+        match response {
+            InspectionResponse::Counts(ready, consumers) => {
+                self.check_counts(before, *ready, *consumers)
+            }
+            InspectionResponse::Purged(count) => {
                 self.purged(before);
                 self.check_purged(before, *count)
             }
-            Answer::Deleted => Err(self.says(asked, "it is deleted")),
-            Answer::Refused(404, text) if text.contains(NOBODY_ANSWERS) => Ok(()),
-            Answer::Refused(code, text) => {
-                let reason = match asked {
+            InspectionResponse::Deleted => Err(self.describe_violation(request, "it is deleted")),
+            InspectionResponse::Refused(404, text) if text.contains(LEADER_UNAVAILABLE) => Ok(()),
+            InspectionResponse::Refused(code, text) => {
+                let reason = match request {
                     Inspection::Count | Inspection::Purge => None,
                     Inspection::Delete {
                         if_unused: true, ..
@@ -187,47 +189,49 @@ impl Inspected {
                         if_unused: false, ..
                     } => Some("not empty"),
                 };
-                let right = reason.is_some_and(|reason| *code == 406 && text.ends_with(reason));
-                if right {
+                let is_expected =
+                    reason.is_some_and(|reason| *code == 406 && text.ends_with(reason));
+                if is_expected {
                     Ok(())
                 } else {
-                    Err(self.says(asked, &format!("{code} {text}")))
+                    Err(self.describe_violation(request, &format!("{code} {text}")))
                 }
             }
         }
     }
 
-    fn check_counts(&self, before: Before, ready: u64, consumers: u32) -> Result<(), String> {
-        let Ready { least, most } = before.ready;
+    fn check_counts(&self, before: QueueBounds, ready: u64, consumers: u32) -> Result<(), String> {
+        let ReadyBounds { min, max } = before.ready;
         if consumers == 0 {
-            return Err(self.says(Inspection::Count, "it has no consumers"));
+            return Err(self.describe_violation(Inspection::Count, "it has no consumers"));
         }
-        if (least..=most).contains(&ready) {
+        if (min..=max).contains(&ready) {
             return Ok(());
         }
-        let told =
-            format!("it has {ready} ready messages, which must be between {least} and {most}");
-        Err(self.says(Inspection::Count, &told))
+        let detail =
+            format!("it has {ready} ready messages, which must be between {min} and {max}");
+        Err(self.describe_violation(Inspection::Count, &detail))
     }
 
     /// A purge may say less than it did: its leader is lost, and the next one finds nothing.
-    fn check_purged(&self, before: Before, count: u64) -> Result<(), String> {
-        if count <= before.ready.most {
+    fn check_purged(&self, before: QueueBounds, count: u64) -> Result<(), String> {
+        if count <= before.ready.max {
             return Ok(());
         }
-        let told = format!(
+        let detail = format!(
             "{count} messages were purged, although {} at most were ready",
-            before.ready.most
+            before.ready.max
         );
-        Err(self.says(Inspection::Purge, &told))
+        Err(self.describe_violation(Inspection::Purge, &detail))
     }
 
     /// The queue's messages are gone, but for those with the consumer or on its way there or back.
-    fn purged(&mut self, before: Before) {
-        let sure = |id: &MessageId| self.there.contains(id) && !self.put_back.contains(id);
-        self.stray.extend(self.open.extract_if(.., |id| sure(id)));
-        self.stray_max = before.on_its_way_max.min(self.stray.len());
-        self.there.retain(|id| self.held.contains(id));
+    fn purged(&mut self, before: QueueBounds) {
+        let sure = |id: &MessageId| self.present.contains(id) && !self.requeued.contains(id);
+        self.maybe_unpurged
+            .extend(self.maybe_ready.extract_if(.., |id| sure(id)));
+        self.unpurged_max = before.in_flight_max.min(self.maybe_unpurged.len());
+        self.present.retain(|id| self.unacked.contains(id));
     }
 
     /// Checks a count after the consumer's connection was closed. A consumer that holds messages is
@@ -235,22 +239,22 @@ impl Inspected {
     ///
     /// # Errors
     /// If messages are missing.
-    pub fn check_left(&self, ready: u64, consumers: u32) -> Result<(), String> {
-        let least = self.there.len() as u64;
-        if consumers > 0 || ready >= least {
+    pub fn check_after_disconnect(&self, ready: u64, consumers: u32) -> Result<(), String> {
+        let min = self.present.len() as u64;
+        if consumers > 0 || ready >= min {
             return Ok(());
         }
         Err(format!(
-            "queue '{}' has {ready} ready messages after its consumer has left, which must be {least} at least",
+            "queue '{}' has {ready} ready messages after its consumer has left, which must be {min} at least",
             self.queue
         ))
     }
 
-    fn says(&self, asked: Inspection, told: &str) -> String {
+    fn describe_violation(&self, request: Inspection, detail: &str) -> String {
         format!(
-            "queue '{}' has a consumer, which holds {} messages; asked to {asked:?}, its leader said: {told}",
+            "queue '{}' has a consumer, which holds {} messages; asked to {request:?}, its leader said: {detail}",
             self.queue,
-            self.held.len()
+            self.unacked.len()
         )
     }
 }
@@ -289,8 +293,8 @@ mod tests {
     }
 
     /// Ten messages, of which the consumer holds the first three and has acknowledged the first.
-    fn inspected() -> Inspected {
-        let mut queue = Inspected::new("q", 3);
+    fn sample_queue() -> QueueModel {
+        let mut queue = QueueModel::new("q", 3);
         for number in 1..=10 {
             queue.published(id(number));
             queue.confirmed(id(number));
@@ -300,13 +304,17 @@ mod tests {
         queue
     }
 
-    fn tell(queue: &mut Inspected, asked: Inspection, answer: Answer) -> Result<(), String> {
-        let before = queue.before();
-        queue.answered(before, asked, &answer)
+    fn respond(
+        queue: &mut QueueModel,
+        request: Inspection,
+        response: InspectionResponse,
+    ) -> Result<(), String> {
+        let before = queue.bounds();
+        queue.check_response(before, request, &response)
     }
 
-    fn refused(code: u16, text: &str) -> Answer {
-        Answer::Refused(code, text.to_owned())
+    fn refused(code: u16, text: &str) -> InspectionResponse {
+        InspectionResponse::Refused(code, text.to_owned())
     }
 
     const UNUSED: Inspection = Inspection::Delete {
@@ -319,13 +327,13 @@ mod tests {
     };
 
     #[test]
-    fn who_consumes_is_counted_and_what_is_held_is_not_ready() {
-        let mut queue = inspected();
+    fn count_includes_consumer_and_excludes_unacked() {
+        let mut queue = sample_queue();
         let mut count = |ready, consumers| {
-            tell(
+            respond(
                 &mut queue,
                 Inspection::Count,
-                Answer::Counts(ready, consumers),
+                InspectionResponse::Counts(ready, consumers),
             )
         };
         // One may be on its way to the consumer.
@@ -339,55 +347,67 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_takes_what_is_ready_and_no_more() {
-        let purge = |count| tell(&mut inspected(), Inspection::Purge, Answer::Purged(count));
+    fn purge_removes_only_ready_messages() {
+        let purge = |count| {
+            respond(
+                &mut sample_queue(),
+                Inspection::Purge,
+                InspectionResponse::Purged(count),
+            )
+        };
         purge(7).unwrap();
         purge(0).unwrap();
         assert!(purge(8).is_err());
-        let mut queue = inspected();
-        tell(&mut queue, Inspection::Purge, Answer::Purged(6)).unwrap();
-        let mut count =
-            |ready| tell(&mut queue, Inspection::Count, Answer::Counts(ready, 1)).is_ok();
+        let mut queue = sample_queue();
+        respond(&mut queue, Inspection::Purge, InspectionResponse::Purged(6)).unwrap();
+        let mut count = |ready| {
+            respond(
+                &mut queue,
+                Inspection::Count,
+                InspectionResponse::Counts(ready, 1),
+            )
+            .is_ok()
+        };
         // One was on its way, perhaps, and is lost with the leader, perhaps.
         assert!(count(0) && count(1) && !count(2));
         queue.delivered(id(4));
-        assert_eq!(queue.before().ready, Ready { least: 0, most: 0 });
-        queue.check_left(3, 0).unwrap();
-        queue.check_left(2, 1).unwrap();
-        assert!(queue.check_left(2, 0).is_err());
+        assert_eq!(queue.bounds().ready, ReadyBounds { min: 0, max: 0 });
+        queue.check_after_disconnect(3, 0).unwrap();
+        queue.check_after_disconnect(2, 1).unwrap();
+        assert!(queue.check_after_disconnect(2, 0).is_err());
     }
 
     #[test]
-    fn what_is_put_back_and_what_has_no_outcome_may_be_ready_after_a_purge() {
-        let mut queue = inspected();
-        queue.put_back(id(2));
+    fn requeued_and_unconfirmed_messages_may_survive_purge() {
+        let mut queue = sample_queue();
+        queue.requeued(id(2));
         queue.delivered(id(4));
         queue.delivered(id(5));
         queue.published(id(11));
         queue.published_unnamed();
-        assert_eq!(queue.before().ready, Ready { least: 6, most: 8 });
-        tell(&mut queue, Inspection::Purge, Answer::Purged(5)).unwrap();
-        assert_eq!(queue.before().ready, Ready { least: 0, most: 3 });
+        assert_eq!(queue.bounds().ready, ReadyBounds { min: 6, max: 8 });
+        respond(&mut queue, Inspection::Purge, InspectionResponse::Purged(5)).unwrap();
+        assert_eq!(queue.bounds().ready, ReadyBounds { min: 0, max: 3 });
     }
 
     #[test]
-    fn a_queue_in_use_is_not_deleted() {
-        let mut queue = inspected();
+    fn conditional_delete_of_used_queue_must_be_refused() {
+        let mut queue = sample_queue();
         assert!(queue.has_ready());
-        for asked in [UNUSED, EMPTY] {
-            assert!(tell(&mut queue, asked, Answer::Deleted).is_err());
-            tell(
+        for request in [UNUSED, EMPTY] {
+            assert!(respond(&mut queue, request, InspectionResponse::Deleted).is_err());
+            respond(
                 &mut queue,
-                asked,
+                request,
                 refused(404, "the home node is down or inaccessible"),
             )
             .unwrap();
-            assert!(tell(&mut queue, asked, refused(404, "no queue 'q'")).is_err());
+            assert!(respond(&mut queue, request, refused(404, "no queue 'q'")).is_err());
         }
-        tell(&mut queue, UNUSED, refused(406, "queue 'q' in use")).unwrap();
-        assert!(tell(&mut queue, UNUSED, refused(406, "queue 'q' not empty")).is_err());
-        tell(&mut queue, EMPTY, refused(406, "queue 'q' not empty")).unwrap();
-        assert!(tell(&mut queue, EMPTY, refused(406, "queue 'q' in use")).is_err());
-        assert!(tell(&mut queue, Inspection::Purge, refused(406, "in use")).is_err());
+        respond(&mut queue, UNUSED, refused(406, "queue 'q' in use")).unwrap();
+        assert!(respond(&mut queue, UNUSED, refused(406, "queue 'q' not empty")).is_err());
+        respond(&mut queue, EMPTY, refused(406, "queue 'q' not empty")).unwrap();
+        assert!(respond(&mut queue, EMPTY, refused(406, "queue 'q' in use")).is_err());
+        assert!(respond(&mut queue, Inspection::Purge, refused(406, "in use")).is_err());
     }
 }

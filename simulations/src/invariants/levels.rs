@@ -1,7 +1,7 @@
 //! The cluster's level is the newest that all its nodes know, soon after the last of them was upgraded, and never more.
 
 use crate::options::node_name;
-use warren_model::Level;
+use warren_model::FeatureLevel;
 
 /// The check; it needs no memory.
 #[derive(Debug, Default)]
@@ -13,13 +13,13 @@ impl Levels {
 
     /// A cluster that has come to `level`, and what its running nodes know.
     pub(crate) fn check(
-        level: Level,
-        mut known: impl Iterator<Item = (usize, Level)>,
+        level: FeatureLevel,
+        mut supported: impl Iterator<Item = (usize, FeatureLevel)>,
     ) -> Result<(), String> {
-        match known.find(|(_, knows)| *knows < level) {
+        match supported.find(|(_, node_level)| *node_level < level) {
             None => Ok(()),
-            Some((node, knows)) => Err(format!(
-                "the cluster has come to level {level}, and {} knows {knows}",
+            Some((node, node_level)) => Err(format!(
+                "the cluster has come to level {level}, and {} knows {node_level}",
                 node_name(node)
             )),
         }
@@ -31,9 +31,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_knows_too_little_is_found() {
-        let check = |level, known: &[u8]| {
-            Levels::check(Level(level), known.iter().copied().map(Level).enumerate())
+    fn node_below_cluster_level_is_detected() {
+        let check = |level, supported: &[u8]| {
+            Levels::check(
+                FeatureLevel(level),
+                supported.iter().copied().map(FeatureLevel).enumerate(),
+            )
         };
         assert_eq!(check(2, &[2, 2, 3]), Ok(()));
         assert_eq!(check(1, &[1, 2]), Ok(()));

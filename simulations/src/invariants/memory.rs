@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_for_nobody_is_found() {
+    fn leaked_queue_or_link_memory_is_detected() {
         let little = Memory {
             queued_bytes: 70 << 10,
             link_bytes: 100,

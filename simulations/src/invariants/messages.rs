@@ -8,7 +8,7 @@
 //! Queues in a node's memory go with the node: of them, order counts in calm only, and nothing is lost that need not be.
 
 use super::matches;
-use super::no_ack_losses::{Stake, Stakes};
+use super::no_ack_losses::{NoAckLosses, NoAckRisk};
 use crate::message::MessageId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use std::time::Duration;
 const LATE_MAX: Duration = Duration::from_secs(4);
 
 /// A message that was put back is in its place again after so long.
-const PLACED: Duration = Duration::from_secs(2);
+const REQUEUE_TIME: Duration = Duration::from_secs(2);
 
 /// A delivery as a consumer sees it.
 #[derive(Clone, Copy, Debug)]
@@ -40,37 +40,37 @@ pub struct Delivery<'a> {
 
 /// The answer that a publisher got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fate {
+enum ConfirmState {
     Unknown,
     Confirmed,
     Refused,
 }
 
 #[derive(Debug)]
-struct Sent {
+struct PublishedMessage {
     exchange: String,
     key: String,
     at: Duration,
-    fate: Fate,
+    confirm: ConfirmState,
 }
 
 /// Messages and ways.
 #[derive(Debug, Default)]
 pub struct Messages {
-    sent: BTreeMap<MessageId, Sent>,
+    sent: BTreeMap<MessageId, PublishedMessage>,
     /// Types of exchanges by name.
-    kinds: BTreeMap<String, &'static str>,
+    exchange_types: BTreeMap<String, &'static str>,
     /// Bindings that were ever asked for: queue, exchange, key.
-    ways: BTreeSet<(String, String, String)>,
+    bindings: BTreeSet<(String, String, String)>,
     /// The messages that came out of each queue, and the consumer that acknowledged each.
     delivered: BTreeMap<String, BTreeMap<MessageId, Option<u32>>>,
     /// The messages delivered as new.
     delivered_new: BTreeSet<(String, MessageId)>,
     /// The messages that were put back and have not come again, with when that was, by queue.
-    put_back: BTreeMap<String, BTreeMap<MessageId, Duration>>,
+    requeued: BTreeMap<String, BTreeMap<MessageId, Duration>>,
     /// The latest number delivered, by consumer and publisher.
     latest: BTreeMap<(u32, u32), MessageId>,
-    stakes: Stakes,
+    no_ack_losses: NoAckLosses,
     deliveries: u64,
     confirmed: u64,
     drained: u64,
@@ -81,13 +81,13 @@ impl Messages {
     pub const NAME: &str = "messages";
 
     /// An exchange of this name is declared with this type, always.
-    pub fn exchange(&mut self, name: &str, kind: &'static str) {
-        self.kinds.insert(name.to_owned(), kind);
+    pub fn register_exchange(&mut self, name: &str, kind: &'static str) {
+        self.exchange_types.insert(name.to_owned(), kind);
     }
 
     /// A binding is asked for.
     pub fn bound(&mut self, queue: &str, exchange: &str, key: &str) {
-        self.ways
+        self.bindings
             .insert((queue.to_owned(), exchange.to_owned(), key.to_owned()));
     }
 
@@ -95,11 +95,11 @@ impl Messages {
     pub fn published(&mut self, id: MessageId, exchange: &str, key: &str, at: Duration) {
         self.sent.insert(
             id,
-            Sent {
+            PublishedMessage {
                 exchange: exchange.to_owned(),
                 key: key.to_owned(),
                 at,
-                fate: Fate::Unknown,
+                confirm: ConfirmState::Unknown,
             },
         );
     }
@@ -107,7 +107,7 @@ impl Messages {
     /// A message was confirmed.
     pub fn confirmed(&mut self, id: MessageId) {
         if let Some(sent) = self.sent.get_mut(&id) {
-            sent.fate = Fate::Confirmed;
+            sent.confirm = ConfirmState::Confirmed;
             self.confirmed += 1;
         }
     }
@@ -140,7 +140,7 @@ impl Messages {
             ));
         }
         if let Some(sent) = self.sent.get_mut(&id) {
-            sent.fate = Fate::Refused;
+            sent.confirm = ConfirmState::Refused;
         }
         Ok(())
     }
@@ -163,37 +163,37 @@ impl Messages {
     }
 
     /// A channel is given messages of a queue that need no acknowledgement.
-    pub(crate) fn at_stake(&mut self, channel: u32, queue: &str, stake: Stake) {
-        self.stakes.open(channel, queue, stake);
+    pub(crate) fn begin_no_ack(&mut self, channel: u32, queue: &str, risk: NoAckRisk) {
+        self.no_ack_losses.open(channel, queue, risk);
     }
 
     /// All of them have come.
-    pub(crate) fn nothing_at_stake(&mut self, channel: u32) {
-        self.stakes.over(channel);
+    pub(crate) fn finish_no_ack(&mut self, channel: u32) {
+        self.no_ack_losses.finish(channel);
     }
 
     /// A channel has ended, and its node knows it by then.
     pub(crate) fn ended(&mut self, channel: u32, until: Duration) {
-        self.stakes.ended(channel, until);
+        self.no_ack_losses.ended(channel, until);
     }
 
     /// A consumer has put a message back.
-    pub fn put_back(&mut self, queue: &str, id: MessageId, at: Duration) {
-        self.put_back
+    pub fn requeued(&mut self, queue: &str, id: MessageId, at: Duration) {
+        self.requeued
             .entry(queue.to_owned())
             .or_default()
             .insert(id, at);
     }
 
     /// A message that was put back comes before those of its publisher that came behind it.
-    fn check_places(
+    fn check_requeue_order(
         &mut self,
         delivery: &Delivery<'_>,
         id: MessageId,
         disturbed: Duration,
         now: Duration,
     ) -> Result<(), String> {
-        let Some(waiting) = self.put_back.get_mut(delivery.queue) else {
+        let Some(waiting) = self.requeued.get_mut(delivery.queue) else {
             return Ok(());
         };
         waiting.remove(&id);
@@ -201,10 +201,10 @@ impl Messages {
             return Ok(());
         }
         let first = MessageId { number: 0, ..id };
-        let passed = waiting
+        let overtaken = waiting
             .range(first..id)
-            .find(|(_, at)| **at + PLACED < now && disturbed + LATE_MAX <= **at);
-        match passed {
+            .find(|(_, at)| **at + REQUEUE_TIME < now && disturbed + LATE_MAX <= **at);
+        match overtaken {
             None => Ok(()),
             Some((earlier, at)) => Err(format!(
                 "queue '{}' delivered message {id}, but not yet {earlier}, which was put back at {at:?}; nothing has happened since {disturbed:?}",
@@ -225,7 +225,7 @@ impl Messages {
         for (id, sent) in self
             .sent
             .iter()
-            .filter(|(_, sent)| sent.fate == Fate::Confirmed)
+            .filter(|(_, sent)| sent.confirm == ConfirmState::Confirmed)
         {
             for queue in queues {
                 if !self.could_reach(queue, sent) {
@@ -236,23 +236,25 @@ impl Messages {
                     .delivered
                     .get(*queue)
                     .and_then(|delivered| delivered.get(id));
-                let how = match seen {
+                let problem = match seen {
                     Some(Some(_)) => continue,
                     Some(None) => "was delivered, never acknowledged, and not delivered again",
                     None => "has never been delivered",
                 };
-                if self.stakes.may_lose(queue, sent.at) {
+                if self.no_ack_losses.may_lose(queue, sent.at) {
                     continue;
                 }
-                let of_gets = gets.entry(queue).or_insert_with(|| self.stakes.gets(queue));
-                if *of_gets > 0 {
-                    *of_gets -= 1;
+                let lost_gets = gets
+                    .entry(queue)
+                    .or_insert_with(|| self.no_ack_losses.gets(queue));
+                if *lost_gets > 0 {
+                    *lost_gets -= 1;
                     continue;
                 }
                 missing += 1;
                 first.get_or_insert_with(|| {
                     format!(
-                        "message {id} to '{}' with key '{}' was published at {:?} and confirmed, but from queue '{queue}' it {how}",
+                        "message {id} to '{}' with key '{}' was published at {:?} and confirmed, but from queue '{queue}' it {problem}",
                         sent.exchange, sent.key, sent.at
                     )
                 });
@@ -289,7 +291,7 @@ impl Messages {
     ) -> Result<MessageId, String> {
         self.deliveries += 1;
         let queue = delivery.queue;
-        let Some(id) = MessageId::read(delivery.body) else {
+        let Some(id) = MessageId::from_body(delivery.body) else {
             return Err(format!(
                 "queue '{queue}' delivered a body that nobody published: {} bytes, {:?}…",
                 delivery.body.len(),
@@ -313,14 +315,14 @@ impl Messages {
                 sent.exchange, sent.key
             ));
         }
-        if sent.fate == Fate::Refused {
+        if sent.confirm == ConfirmState::Refused {
             return Err(format!(
                 "queue '{queue}' delivered message {id}, published at {:?}, whose publisher was told that it was refused",
                 sent.at
             ));
         }
         let at = sent.at;
-        self.check_places(delivery, id, disturbed, now)?;
+        self.check_requeue_order(delivery, id, disturbed, now)?;
         let of_queue = match self.delivered.get_mut(queue) {
             Some(of_queue) => of_queue,
             None => self.delivered.entry(queue.to_owned()).or_default(),
@@ -358,18 +360,20 @@ impl Messages {
         Ok(id)
     }
 
-    fn could_reach(&self, queue: &str, sent: &Sent) -> bool {
+    fn could_reach(&self, queue: &str, sent: &PublishedMessage) -> bool {
         if sent.exchange.is_empty() {
             return sent.key == queue;
         }
-        let Some(kind) = self.kinds.get(&sent.exchange) else {
+        let Some(kind) = self.exchange_types.get(&sent.exchange) else {
             return false;
         };
         let first = (queue.to_owned(), sent.exchange.clone(), String::new());
-        let of_pair = self
-            .ways
-            .range(first..)
-            .take_while(|(to, from, _)| to == queue && *from == sent.exchange);
+        let of_pair =
+            self.bindings
+                .range(first..)
+                .take_while(|(bound_queue, bound_exchange, _)| {
+                    bound_queue == queue && *bound_exchange == sent.exchange
+                });
         let mut keys = of_pair.map(|(_, _, key)| key);
         keys.any(|key| matches(kind, key, &sent.key))
     }
@@ -383,7 +387,7 @@ mod tests {
 
     fn messages() -> Messages {
         let mut messages = Messages::default();
-        messages.exchange("x", "direct");
+        messages.register_exchange("x", "direct");
         messages.bound("q", "x", "k");
         for number in 1..=3 {
             messages.published(
@@ -436,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_delivery_is_found() {
+    fn invalid_deliveries_are_detected() {
         let mut m = messages();
         deliver(&mut m, 2, false, LONG_AGO).unwrap();
         assert!(
@@ -500,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_confirmed_must_come_out_and_be_acknowledged() {
+    fn confirmed_message_must_be_delivered_and_acked() {
         let mut m = messages();
         m.check_drained(&["q"]).unwrap();
         m.confirmed(id(1));
@@ -526,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_never_comes() {
+    fn delivery_of_nacked_message_is_detected() {
         let mut m = messages();
         m.refused(id(1), &["q"], &[]).unwrap();
         assert!(
@@ -541,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn order_counts_in_calm_and_always_where_nothing_is_lost() {
+    fn reordering_after_disturbance_is_tolerated_only_for_transient_queues() {
         let mut m = messages();
         deliver(&mut m, 2, false, Duration::from_secs(9)).unwrap();
         deliver(&mut m, 1, false, Duration::from_secs(9)).unwrap();
@@ -570,10 +574,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_put_back_keeps_its_place() {
-        let put_back = |at| {
+    fn requeued_message_keeps_position() {
+        let requeue_at = |at| {
             let mut m = messages();
-            m.put_back("q", id(1), Duration::from_secs(at));
+            m.requeued("q", id(1), Duration::from_secs(at));
             let body = id(2).body();
             let delivery = Delivery {
                 consumer: 2,
@@ -586,7 +590,7 @@ mod tests {
             };
             m.delivered(&delivery, LONG_AGO, Duration::from_secs(20))
         };
-        assert!(put_back(10).unwrap_err().contains("put back"));
-        put_back(19).unwrap();
+        assert!(requeue_at(10).unwrap_err().contains("put back"));
+        requeue_at(19).unwrap();
     }
 }

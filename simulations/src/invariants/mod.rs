@@ -23,25 +23,25 @@ mod patterns;
 mod rules;
 mod space;
 
-pub(crate) use calm::{Breach, Calm, Verdict};
+pub(crate) use calm::{Breach, SteadyState, Verdict};
 pub(crate) use deadlines::Deadline;
 pub use declares::{Declares, Fact};
 pub use digests::Digests;
 pub use exclusives::Exclusives;
 pub use hash_ring::HashRing;
-pub use holds::Holds;
+pub use holds::UnackedTracker;
 pub use homes::Homes;
-pub use inspections::{Answer, Before, Inspected, Inspection, Inspections};
+pub use inspections::{Inspection, InspectionResponse, Inspections, QueueBounds, QueueModel};
 pub use leaders::Leaders;
 pub use levels::Levels;
 pub use memory::Memory;
 pub use messages::{Delivery, Messages};
 pub use moves::Moves;
-pub(crate) use moves::{Role, Seen as SeenShard};
-pub use no_ack_losses::Stake;
+pub(crate) use moves::{ObservedShard as SeenShard, Role};
+pub use no_ack_losses::NoAckRisk;
 pub use patterns::matches;
-pub use rules::Rules;
-pub(crate) use rules::{Arrival, Limit, Order, Promise};
+pub use rules::SettingsChecker;
+pub(crate) use rules::{Arrival, ArrivalOrder, Guarantees, LengthLimit};
 pub use space::Space;
 
 /// Names of all invariants, and what they say.
@@ -71,7 +71,7 @@ pub const ALL: [(&str, &str); 21] = [
         "what is delivered was published, as it was, by a way that was bound, once, in order, and not refused; what was confirmed is delivered and acknowledged at the end",
     ),
     (
-        Holds::NAME,
+        UnackedTracker::NAME,
         "what a consumer holds or has acknowledged is delivered to nobody else while its node lives and has no fault",
     ),
     (
@@ -79,7 +79,7 @@ pub const ALL: [(&str, &str); 21] = [
         "a consumer whose node lives and has no fault is counted, what it holds is neither ready nor purged, and its queue is not deleted as unused or empty",
     ),
     (
-        Rules::NAME,
+        SettingsChecker::NAME,
         "no message is lost on its way to a dead-letter queue, delivered after its death, before its time, out of order or beyond a limit; one consumer is active; in calm nothing is late or comes twice",
     ),
     (

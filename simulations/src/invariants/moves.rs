@@ -10,22 +10,22 @@ use std::time::Duration;
 use warren_model::NodeId;
 
 /// A preference or placement of so long ago may still be followed: shards move a few at a time.
-const FOLLOWED: Duration = Duration::from_secs(12);
+const MOVE_WINDOW: Duration = Duration::from_secs(12);
 
 /// A replica answers its leader within this time after its fault.
-const ANSWERING: Duration = Duration::from_secs(1);
+const RESPONSE_DELAY: Duration = Duration::from_secs(1);
 
 /// The known state of the shards.
 #[derive(Debug, Default)]
 pub struct Moves {
-    shards: BTreeMap<u16, Known>,
+    shards: BTreeMap<u16, ShardHistory>,
     /// Until when all disks are so slow that a hand-over may time out.
     slow_until: Option<Duration>,
 }
 
 /// A shard, as it is seen.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedShard {
     pub(crate) leader: NodeId,
     /// The node that should lead it.
     pub(crate) preferred: Option<NodeId>,
@@ -59,7 +59,7 @@ impl Role {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ShardHistory {
     /// The node that led it, and when that was last so.
     leader: Option<(NodeId, Duration)>,
     /// The term that it was last seen to lead in.
@@ -80,15 +80,15 @@ impl Moves {
     pub const NAME: &str = "unmoved-shards";
 
     /// An operator gives a shard to a node, which may lead it then, if only until the next change.
-    pub(crate) fn given(&mut self, now: Duration, shard: u16, to: NodeId) {
-        let known = self.shards.entry(shard).or_default();
-        known.preferred.insert(to, now);
+    pub(crate) fn record_manual_move(&mut self, now: Duration, shard: u16, to: NodeId) {
+        let history = self.shards.entry(shard).or_default();
+        history.preferred.insert(to, now);
     }
 
     /// A replica is seen, with a fault or without.
-    pub(crate) fn saw_role(&mut self, shard: u16, node: NodeId, role: Role) {
-        let known = self.shards.entry(shard).or_default();
-        known.roles.insert(node, role);
+    pub(crate) fn observe_role(&mut self, shard: u16, node: NodeId, role: Role) {
+        let history = self.shards.entry(shard).or_default();
+        history.roles.insert(node, role);
     }
 
     pub(crate) fn disks_are_slow(&mut self, until: Duration) {
@@ -100,60 +100,60 @@ impl Moves {
         &mut self,
         now: Duration,
         shard: u16,
-        seen: Seen,
+        seen: ObservedShard,
         had_fault: impl Fn(NodeId, Duration) -> bool,
     ) -> Result<(), String> {
-        let Seen {
+        let ObservedShard {
             leader,
             preferred,
             replicas,
         } = seen;
-        let known = self.shards.entry(shard).or_default();
-        if known.replicas != replicas {
-            known.placed = (!known.replicas.is_empty()).then_some(now);
-            known.replicas = replicas;
+        let history = self.shards.entry(shard).or_default();
+        if history.replicas != replicas {
+            history.placed = (!history.replicas.is_empty()).then_some(now);
+            history.replicas = replicas;
         }
         if let Some(node) = preferred {
-            known.preferred.insert(node, now);
+            history.preferred.insert(node, now);
         }
-        let before = known.leader.replace((leader, now));
+        let before = history.leader.replace((leader, now));
         let Some((before, last)) = before else {
             return Ok(());
         };
-        let is_away = |node: &NodeId| had_fault(*node, last.saturating_sub(ANSWERING));
-        known.rivals.retain(is_away);
-        let had_rival = !known.rivals.is_empty();
+        let is_away = |node: &NodeId| had_fault(*node, last.saturating_sub(RESPONSE_DELAY));
+        history.rivals.retain(is_away);
+        let had_rival = !history.rivals.is_empty();
         if before != leader {
-            known.rivals.clear();
+            history.rivals.clear();
         }
         // The same node may have been elected again.
-        let term = known.roles.get(&leader).and_then(|role| role.term());
-        if std::mem::replace(&mut known.term, term) != term || before != leader {
+        let term = history.roles.get(&leader).and_then(|role| role.term());
+        if std::mem::replace(&mut history.term, term) != term || before != leader {
             let may_outvote = |role: &Role| term.is_some_and(|term| role.may_have_voted_in(term));
-            let rivals = known.roles.iter().filter(|(_, role)| may_outvote(role));
+            let rivals = history.roles.iter().filter(|(_, role)| may_outvote(role));
             let others = rivals.map(|(node, _)| *node).filter(|node| *node != leader);
-            known.rivals.extend(others.filter(is_away));
+            history.rivals.extend(others.filter(is_away));
         }
         if before == leader {
             return Ok(());
         }
-        let is_followed = |at: &Duration| *at + FOLLOWED >= now;
+        let is_recent = |at: &Duration| *at + MOVE_WINDOW >= now;
         // It may be marked down by now, so that another is preferred.
         let failed_as_next =
             |(next, at): (&NodeId, &Duration)| *at >= last && had_fault(*next, last);
-        let may_move = known.preferred.get(&leader).is_some_and(is_followed)
-            || known.placed.as_ref().is_some_and(is_followed)
+        let may_move = history.preferred.get(&leader).is_some_and(is_recent)
+            || history.placed.as_ref().is_some_and(is_recent)
             // Faults can hold up a change of replicas for any time.
-            || !known.replicas.contains(&before)
+            || !history.replicas.contains(&before)
             || had_fault(before, last)
             || had_rival
             || (preferred != Some(before) && self.slow_until >= Some(last))
-            || known.preferred.iter().any(failed_as_next);
+            || history.preferred.iter().any(failed_as_next);
         if may_move {
             return Ok(());
         }
         Err(format!(
-            "shard {shard} went from node {before}, which had no fault, to node {leader}, which is not preferred: {known:?}"
+            "shard {shard} went from node {before}, which had no fault, to node {leader}, which is not preferred: {history:?}"
         ))
     }
 }
@@ -170,8 +170,8 @@ mod tests {
         Duration::from_secs(s)
     }
 
-    fn seen(leader: NodeId, preferred: NodeId) -> Seen {
-        Seen {
+    fn seen(leader: NodeId, preferred: NodeId) -> ObservedShard {
+        ObservedShard {
             leader,
             preferred: Some(preferred),
             replicas: vec![A, B, C],
@@ -179,30 +179,32 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_leader_keeps_its_shard() {
+    fn move_from_fault_free_leader_is_detected() {
         let mut moves = Moves::default();
-        let sound = |_, _| false;
-        moves.check(at(1), 0, seen(A, A), sound).unwrap();
-        moves.check(at(2), 1, seen(B, B), sound).unwrap();
-        moves.check(at(3), 0, seen(A, A), sound).unwrap();
-        assert!(moves.check(at(4), 0, seen(B, A), sound).is_err());
+        let fault_free = |_, _| false;
+        moves.check(at(1), 0, seen(A, A), fault_free).unwrap();
+        moves.check(at(2), 1, seen(B, B), fault_free).unwrap();
+        moves.check(at(3), 0, seen(A, A), fault_free).unwrap();
+        assert!(moves.check(at(4), 0, seen(B, A), fault_free).is_err());
     }
 
     #[test]
-    fn slow_disks_excuse_only_a_leader_that_is_to_hand_over() {
-        let sound = |_, _| false;
-        for (preferred, slow_s, is_excused) in [(C, 5, true), (A, 5, false), (C, 0, false)] {
+    fn slow_disks_allow_move_only_during_handover() {
+        let fault_free = |_, _| false;
+        for (preferred, slow_s, is_tolerated) in [(C, 5, true), (A, 5, false), (C, 0, false)] {
             let mut moves = Moves::default();
             moves.disks_are_slow(at(slow_s));
-            moves.check(at(1), 0, seen(A, preferred), sound).unwrap();
-            let moved = moves.check(at(2), 0, seen(B, preferred), sound);
-            assert_eq!(moved.is_ok(), is_excused);
+            moves
+                .check(at(1), 0, seen(A, preferred), fault_free)
+                .unwrap();
+            let moved = moves.check(at(2), 0, seen(B, preferred), fault_free);
+            assert_eq!(moved.is_ok(), is_tolerated);
         }
     }
 
     #[test]
-    fn only_a_replica_that_left_during_the_election_may_depose_its_winner() {
-        for (former, role, away_s, is_excused) in [
+    fn only_replica_that_failed_during_election_may_depose_winner() {
+        for (former, role, away_s, is_tolerated) in [
             (A, Role::Leaderless(4), 7, true),
             (B, Role::Leaderless(4), 7, true),
             (A, Role::Leaderless(3), 7, false),
@@ -215,27 +217,29 @@ mod tests {
             moves
                 .check(at(1), 0, seen(former, former), had_fault)
                 .unwrap();
-            moves.saw_role(0, A, role);
-            moves.saw_role(0, B, Role::Leader(5));
+            moves.observe_role(0, A, role);
+            moves.observe_role(0, B, Role::Leader(5));
             for s in 2..=7 {
                 moves.check(at(s), 0, seen(B, B), had_fault).unwrap();
             }
             let moved = moves.check(at(8), 0, seen(C, B), had_fault);
-            assert_eq!(moved.is_ok(), is_excused, "{role:?}, {away_s}");
+            assert_eq!(moved.is_ok(), is_tolerated, "{role:?}, {away_s}");
         }
     }
 
     #[test]
-    fn a_leader_that_is_to_have_no_replica_may_leave_at_any_time() {
+    fn leader_outside_replica_set_may_step_down_at_any_time() {
         let mut moves = Moves::default();
-        let sound = |_, _| false;
-        moves.check(at(1), 0, seen(NodeId(4), A), sound).unwrap();
-        moves.check(at(60), 0, seen(B, A), sound).unwrap();
-        assert!(moves.check(at(61), 0, seen(C, A), sound).is_err());
+        let fault_free = |_, _| false;
+        moves
+            .check(at(1), 0, seen(NodeId(4), A), fault_free)
+            .unwrap();
+        moves.check(at(60), 0, seen(B, A), fault_free).unwrap();
+        assert!(moves.check(at(61), 0, seen(C, A), fault_free).is_err());
     }
 
     #[test]
-    fn a_hand_over_to_a_node_that_stops_just_then_excuses_one_move() {
+    fn failed_handover_allows_one_move() {
         let mut moves = Moves::default();
         let stopped = |node, _| node == A;
         moves.check(at(1), 0, seen(B, A), stopped).unwrap();
@@ -245,25 +249,25 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_moves_for_a_fault_for_who_should_have_it_and_for_other_replicas() {
+    fn move_is_allowed_after_fault_preference_or_replica_change() {
         let mut moves = Moves::default();
-        let sound = |_, _| false;
-        moves.check(at(1), 0, seen(A, A), sound).unwrap();
+        let fault_free = |_, _| false;
+        moves.check(at(1), 0, seen(A, A), fault_free).unwrap();
         let faulted = |node, since| node == A && since == at(1);
         moves.check(at(20), 0, seen(B, B), faulted).unwrap();
-        moves.check(at(21), 0, seen(A, A), sound).unwrap();
-        moves.check(at(40), 0, seen(A, A), sound).unwrap();
-        let placed = Seen {
+        moves.check(at(21), 0, seen(A, A), fault_free).unwrap();
+        moves.check(at(40), 0, seen(A, A), fault_free).unwrap();
+        let placed = ObservedShard {
             replicas: vec![A, B],
             ..seen(C, A)
         };
-        moves.check(at(41), 0, placed, sound).unwrap();
+        moves.check(at(41), 0, placed, fault_free).unwrap();
         let next_faulted = |node, _| node == B;
-        moves.check(at(60), 0, seen(C, B), sound).unwrap();
-        moves.check(at(80), 0, seen(C, B), sound).unwrap();
+        moves.check(at(60), 0, seen(C, B), fault_free).unwrap();
+        moves.check(at(80), 0, seen(C, B), fault_free).unwrap();
         moves.check(at(81), 0, seen(A, B), next_faulted).unwrap();
-        assert!(moves.check(at(82), 0, seen(C, B), sound).is_err());
-        moves.given(at(83), 0, A);
-        moves.check(at(84), 0, seen(A, B), sound).unwrap();
+        assert!(moves.check(at(82), 0, seen(C, B), fault_free).is_err());
+        moves.record_manual_move(at(83), 0, A);
+        moves.check(at(84), 0, seen(A, B), fault_free).unwrap();
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The messages on their way without an acknowledgement to come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stake {
+pub enum NoAckRisk {
     /// One message: a get.
     One,
     /// All messages in the queue: a consumer.
@@ -17,22 +17,22 @@ pub enum Stake {
 
 /// The messages at stake, and those that may be lost.
 #[derive(Debug, Default)]
-pub(crate) struct Stakes {
+pub(crate) struct NoAckLosses {
     /// By channel.
-    open: BTreeMap<u32, (String, Stake)>,
+    open: BTreeMap<u32, (String, NoAckRisk)>,
     /// Gets without an answer, by queue.
     gets: BTreeMap<String, usize>,
     /// Until when what was published may be lost, by queue.
     until: BTreeMap<String, Duration>,
 }
 
-impl Stakes {
-    pub(crate) fn open(&mut self, channel: u32, queue: &str, stake: Stake) {
-        self.open.insert(channel, (queue.to_owned(), stake));
+impl NoAckLosses {
+    pub(crate) fn open(&mut self, channel: u32, queue: &str, risk: NoAckRisk) {
+        self.open.insert(channel, (queue.to_owned(), risk));
     }
 
     /// All that was on its way has come.
-    pub(crate) fn over(&mut self, channel: u32) {
+    pub(crate) fn finish(&mut self, channel: u32) {
         self.open.remove(&channel);
     }
 
@@ -40,8 +40,8 @@ impl Stakes {
     pub(crate) fn ended(&mut self, channel: u32, until: Duration) {
         match self.open.remove(&channel) {
             None => {}
-            Some((queue, Stake::One)) => *self.gets.entry(queue).or_default() += 1,
-            Some((queue, Stake::All)) => {
+            Some((queue, NoAckRisk::One)) => *self.gets.entry(queue).or_default() += 1,
+            Some((queue, NoAckRisk::All)) => {
                 let last = self.until.entry(queue).or_default();
                 *last = until.max(*last);
             }
@@ -66,30 +66,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_had_come_is_not_lost() {
+    fn completed_deliveries_permit_no_loss() {
         let at = Duration::from_secs;
-        let mut stakes = Stakes::default();
-        stakes.open(1, "q", Stake::All);
-        stakes.over(1);
-        stakes.ended(1, at(5));
-        stakes.open(2, "q", Stake::One);
-        stakes.over(2);
-        stakes.ended(2, at(5));
-        assert!(!stakes.may_lose("q", at(1)));
-        assert_eq!(stakes.gets("q"), 0);
+        let mut losses = NoAckLosses::default();
+        losses.open(1, "q", NoAckRisk::All);
+        losses.finish(1);
+        losses.ended(1, at(5));
+        losses.open(2, "q", NoAckRisk::One);
+        losses.finish(2);
+        losses.ended(2, at(5));
+        assert!(!losses.may_lose("q", at(1)));
+        assert_eq!(losses.gets("q"), 0);
     }
 
     #[test]
-    fn an_ended_channel_excuses_what_was_on_its_way() {
+    fn ended_channel_permits_loss_of_in_flight_messages() {
         let at = Duration::from_secs;
-        let mut stakes = Stakes::default();
-        stakes.open(1, "q", Stake::All);
-        stakes.ended(1, at(5));
-        stakes.ended(1, at(9));
-        assert!(stakes.may_lose("q", at(5)) && !stakes.may_lose("q", at(6)));
-        assert!(!stakes.may_lose("other", at(1)));
-        stakes.open(2, "other", Stake::One);
-        stakes.ended(2, at(9));
-        assert_eq!((stakes.gets("other"), stakes.gets("q")), (1, 0));
+        let mut losses = NoAckLosses::default();
+        losses.open(1, "q", NoAckRisk::All);
+        losses.ended(1, at(5));
+        losses.ended(1, at(9));
+        assert!(losses.may_lose("q", at(5)) && !losses.may_lose("q", at(6)));
+        assert!(!losses.may_lose("other", at(1)));
+        losses.open(2, "other", NoAckRisk::One);
+        losses.ended(2, at(9));
+        assert_eq!((losses.gets("other"), losses.gets("q")), (1, 0));
     }
 }

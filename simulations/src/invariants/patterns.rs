@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_match_as_the_specification_says() {
+    fn bindings_match_per_amqp_specification() {
         assert!(matches("topic", "a.*.c", "a.b.c") && !matches("topic", "a.*.c", "a.b.b.c"));
         assert!(
             matches("topic", "a.#", "a")

@@ -26,19 +26,19 @@ impl Space {
     /// Its name.
     pub const NAME: &str = "space";
 
-    fn most(&self) -> u64 {
+    fn max_bytes(&self) -> u64 {
         let log = (self.checkpoint_bytes + ENTRY_BYTES) * 2 + self.log_bytes_max;
         BASE_BYTES + self.shards * log + self.kept_bytes * 3 + self.commands * COMMAND_BYTES
     }
 
     /// Holds a disk's contents against the bound.
     pub(crate) fn check(&self, node: &str, used_bytes: u64) -> Result<(), String> {
-        if used_bytes <= self.most() {
+        if used_bytes <= self.max_bytes() {
             return Ok(());
         }
         Err(format!(
             "all is drained, but the disk of {node} holds {used_bytes} bytes, of at most {} ({self:?})",
-            self.most()
+            self.max_bytes()
         ))
     }
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_keeps_what_is_gone_is_found() {
+    fn unreclaimed_disk_space_is_detected() {
         let space = Space {
             checkpoint_bytes: 1 << 20,
             log_bytes_max: 1 << 20,

@@ -1,8 +1,8 @@
 //! Takes from the shared traffic's queues, as a consumer with acknowledgements of various ways or without, or message by message; puts some back, and moves on to
 //! another node now and then, with or without goodbye.
 
-use super::{Take, Worker, traffic};
-use crate::client::{Client, Event, Failure, Incoming};
+use super::{ConsumeMode, WorkloadContext, traffic};
+use crate::client::{Client, ClientError, Event, Incoming};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -11,61 +11,67 @@ const PRECONDITION_FAILED: u16 = 406;
 /// A consumer that got nothing for so long acknowledges what it has.
 const IDLE: Duration = Duration::from_millis(500);
 /// Before it looks again into a queue that was empty.
-const EMPTY: Duration = Duration::from_millis(50);
+const EMPTY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) async fn run(worker: &mut Worker) {
-    while let Some(client) = worker.connect().await {
+pub(super) async fn run(ctx: &mut WorkloadContext) {
+    while let Some(client) = ctx.connect().await {
         // Other failures are judged where they happen; here they only mean another connection.
-        if let Err(Failure::ChannelClosed(code @ PRECONDITION_FAILED, text)) =
-            consume(worker, client).await
+        if let Err(ClientError::ChannelClosed(code @ PRECONDITION_FAILED, text)) =
+            consume(ctx, client).await
         {
-            worker.oracle.violated(
+            ctx.oracle.report_violation(
                 "no-internal-error",
-                format_args!("{} was told {code} {text}", worker.host),
+                format_args!("{} was told {code} {text}", ctx.host),
             );
         }
-        worker.think().await;
+        ctx.think().await;
     }
 }
 
-async fn consume(worker: &mut Worker, mut client: Client) -> Result<(), Failure> {
-    traffic::declare(&worker.oracle, &mut client).await?;
-    let queue = worker.source();
-    match worker.take() {
-        Take::Acknowledged => acknowledge(worker, client, queue).await,
-        Take::Given => be_given(worker, client, queue).await,
-        Take::OneByOne => get(worker, client, queue).await,
+async fn consume(ctx: &mut WorkloadContext, mut client: Client) -> Result<(), ClientError> {
+    traffic::declare(&ctx.oracle, &mut client).await?;
+    let queue = ctx.source();
+    match ctx.consume_mode() {
+        ConsumeMode::ManualAck => consume_with_acks(ctx, client, queue).await,
+        ConsumeMode::NoAck => consume_no_ack(ctx, client, queue).await,
+        ConsumeMode::Get => get(ctx, client, queue).await,
     }
 }
 
 /// How long it stays with this connection.
-fn stay(worker: &mut Worker) -> Duration {
-    worker.oracle.now() + Duration::from_millis(worker.below(15_000) as u64 + 200)
+fn pick_disconnect_time(ctx: &mut WorkloadContext) -> Duration {
+    ctx.oracle.now() + Duration::from_millis(ctx.below(15_000) as u64 + 200)
 }
 
-async fn acknowledge(worker: &mut Worker, mut client: Client, queue: &str) -> Result<(), Failure> {
-    let slow = worker.slowness();
-    let prefetch = match *worker.pick(&[1, 5, 50, 0]) {
+async fn consume_with_acks(
+    ctx: &mut WorkloadContext,
+    mut client: Client,
+    queue: &str,
+) -> Result<(), ClientError> {
+    let slow = ctx.processing_time();
+    let prefetch = match *ctx.pick(&[1, 5, 50, 0]) {
         // It would take the whole queue, and leave nothing to others.
         0 if !slow.is_zero() => 5,
         prefetch => prefetch,
     };
     client.consume(queue, prefetch).await?;
-    let until = stay(worker);
-    let together = *worker.pick(&[1, 1, 4]);
+    let until = pick_disconnect_time(ctx);
+    let ack_batch = *ctx.pick(&[1, 1, 4]);
     // Some keep messages for a while, so that there is something to hold on to when leaders change.
     let most = if prefetch == 0 {
         30
     } else {
         usize::from(prefetch) / 2
     };
-    let kept = *worker.pick(&[0, 0, most]);
-    let (mut come, mut waiting) = (VecDeque::new(), VecDeque::new());
-    while worker.oracle.now() < until && !worker.oracle.is_stopping() {
-        if let Some(Event::Cancelled) = look(worker, &mut client, queue, slow, &mut come).await? {
+    let kept = *ctx.pick(&[0, 0, most]);
+    let (mut received, mut waiting) = (VecDeque::new(), VecDeque::new());
+    while ctx.oracle.now() < until && !ctx.oracle.is_stopping() {
+        if let Some(Event::Cancelled) =
+            receive(ctx, &mut client, queue, slow, &mut received).await?
+        {
             break;
         }
-        let Some(got) = come.pop_front() else {
+        let Some(got) = received.pop_front() else {
             // Not all there are, by tag 0: something may be on its way, and would be acknowledged unseen.
             if kept == 0
                 && let Some(last) = waiting.drain(..).next_back()
@@ -74,28 +80,28 @@ async fn acknowledge(worker: &mut Worker, mut client: Client, queue: &str) -> Re
             }
             continue;
         };
-        if worker.chance(0.02) {
+        if ctx.chance(0.02) {
             client.requeue(got.tag).await?;
             continue;
         }
         waiting.push_back(got.tag);
-        let least = together.min(usize::from(prefetch).max(1));
-        if waiting.len() < kept + least {
+        let batch = ack_batch.min(usize::from(prefetch).max(1));
+        if waiting.len() < kept + batch {
             continue;
         }
         // The oldest ones, and those alone.
-        let last = waiting.drain(..least).next_back().unwrap_or(got.tag);
-        client.ack(last, together > 1).await?;
+        let last = waiting.drain(..batch).next_back().unwrap_or(got.tag);
+        client.ack(last, ack_batch > 1).await?;
     }
-    if !worker.chance(0.5) {
+    if !ctx.chance(0.5) {
         return Ok(());
     }
-    if together > 1 && !waiting.is_empty() {
+    if ack_batch > 1 && !waiting.is_empty() {
         // All there are: nothing more comes behind the answer to this.
         client.cancel().await?;
         while let Some(event) = client.next_event(Duration::ZERO).await? {
             if let Event::Delivered(got) = event {
-                client.check(queue, &got);
+                client.check_delivery(queue, &got);
             }
         }
         client.ack(0, true).await?;
@@ -105,84 +111,92 @@ async fn acknowledge(worker: &mut Worker, mut client: Client, queue: &str) -> Re
 
 /// Puts what comes within this time behind what has come, and checks it at once; waits for something if nothing has come and it is in no hurry.
 /// Returns what ends that.
-async fn look(
-    worker: &Worker,
+async fn receive(
+    ctx: &WorkloadContext,
     client: &mut Client,
     queue: &str,
     slow: Duration,
-    come: &mut VecDeque<Incoming>,
-) -> Result<Option<Event>, Failure> {
-    let end = worker.oracle.now() + slow;
+    received: &mut VecDeque<Incoming>,
+) -> Result<Option<Event>, ClientError> {
+    let end = ctx.oracle.now() + slow;
     loop {
-        let left = end.saturating_sub(worker.oracle.now());
-        let wait = match come.is_empty() {
+        let left = end.saturating_sub(ctx.oracle.now());
+        let wait = match received.is_empty() {
             true => left.max(IDLE),
             false => left,
         };
         match client.next_event(wait).await? {
             Some(Event::Delivered(got)) => {
-                client.check(queue, &got);
-                come.push_back(got);
+                client.check_delivery(queue, &got);
+                received.push_back(got);
             }
             Some(Event::Cancelled) => return Ok(Some(Event::Cancelled)),
             Some(Event::Returned(_) | Event::Confirmed(..)) => {}
             None => return Ok(None),
         }
-        if worker.oracle.now() >= end {
+        if ctx.oracle.now() >= end {
             return Ok(None);
         }
     }
 }
 
 /// Consumes without acknowledgements.
-async fn be_given(worker: &mut Worker, mut client: Client, queue: &str) -> Result<(), Failure> {
+async fn consume_no_ack(
+    ctx: &mut WorkloadContext,
+    mut client: Client,
+    queue: &str,
+) -> Result<(), ClientError> {
     client.consume_no_ack(queue).await?;
-    let until = stay(worker);
-    while worker.oracle.now() < until && !worker.oracle.is_stopping() {
+    let until = pick_disconnect_time(ctx);
+    while ctx.oracle.now() < until && !ctx.oracle.is_stopping() {
         match client.next_event(Duration::from_millis(500)).await? {
-            Some(Event::Delivered(got)) => client.check_given(queue, &got),
+            Some(Event::Delivered(got)) => client.check_no_ack_delivery(queue, &got),
             Some(Event::Cancelled) => break,
             Some(Event::Returned(_) | Event::Confirmed(..)) | None => {}
         }
     }
-    if worker.chance(0.1) {
+    if ctx.chance(0.1) {
         return Ok(());
     }
     client.cancel().await?;
     while let Some(event) = client.next_event(Duration::ZERO).await? {
         if let Event::Delivered(got) = event {
-            client.check_given(queue, &got);
+            client.check_no_ack_delivery(queue, &got);
         }
     }
     client.close().await
 }
 
 /// Takes message by message, some without acknowledgement; the others are acknowledged later, put back, or left for the connection's end.
-async fn get(worker: &mut Worker, mut client: Client, queue: &str) -> Result<(), Failure> {
-    let (until, no_ack) = (stay(worker), *worker.pick(&[0.0, 0.5, 1.0]));
-    let kept = *worker.pick(&[0, 0, 3, 20]);
+async fn get(
+    ctx: &mut WorkloadContext,
+    mut client: Client,
+    queue: &str,
+) -> Result<(), ClientError> {
+    let (until, no_ack) = (pick_disconnect_time(ctx), *ctx.pick(&[0.0, 0.5, 1.0]));
+    let kept = *ctx.pick(&[0, 0, 3, 20]);
     let mut waiting = VecDeque::new();
-    while worker.oracle.now() < until && !worker.oracle.is_stopping() {
-        let no_ack = worker.chance(no_ack);
+    while ctx.oracle.now() < until && !ctx.oracle.is_stopping() {
+        let no_ack = ctx.chance(no_ack);
         match client.get(queue, no_ack).await? {
-            None => tokio::time::sleep(EMPTY).await,
-            Some(got) if no_ack => client.check_given(queue, &got),
+            None => tokio::time::sleep(EMPTY_POLL_INTERVAL).await,
+            Some(got) if no_ack => client.check_no_ack_delivery(queue, &got),
             Some(got) => {
-                client.check(queue, &got);
+                client.check_delivery(queue, &got);
                 waiting.push_back(got.tag);
             }
         }
         if waiting.len() > kept
             && let Some(tag) = waiting.pop_front()
         {
-            if worker.chance(0.05) {
+            if ctx.chance(0.05) {
                 client.requeue(tag).await?;
             } else {
                 client.ack(tag, false).await?;
             }
         }
     }
-    if worker.chance(0.5) {
+    if ctx.chance(0.5) {
         client.close().await
     } else {
         Ok(())

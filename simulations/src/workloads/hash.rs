@@ -1,28 +1,27 @@
 //! Keeps a consistent-hash exchange with a few queues, changes its bindings now and then, and publishes: while a queue is bound, every key is routed.
 
-use super::Worker;
-use crate::client::{Client, Failure};
+use super::WorkloadContext;
+use crate::client::{Client, ClientError};
 
 const QUEUES: usize = 6;
 
-pub(super) async fn run(worker: &mut Worker) {
-    let exchange = format!("h.{}", worker.host);
-    worker
-        .oracle
+pub(super) async fn run(ctx: &mut WorkloadContext) {
+    let exchange = format!("h.{}", ctx.host);
+    ctx.oracle
         .state()
         .messages
-        .exchange(&exchange, "x-consistent-hash");
-    while let Some(client) = worker.connect().await {
-        let _ = watch_targets(worker, client, &exchange).await;
-        worker.think().await;
+        .register_exchange(&exchange, "x-consistent-hash");
+    while let Some(client) = ctx.connect().await {
+        let _ = publish_and_rebind(ctx, client, &exchange).await;
+        ctx.think().await;
     }
 }
 
-async fn watch_targets(
-    worker: &mut Worker,
+async fn publish_and_rebind(
+    ctx: &mut WorkloadContext,
     mut client: Client,
     exchange: &str,
-) -> Result<(), Failure> {
+) -> Result<(), ClientError> {
     client
         .declare_exchange(exchange, "x-consistent-hash", true)
         .await?;
@@ -31,33 +30,33 @@ async fn watch_targets(
     client.declare_queue(&queue(0), true, false).await?;
     client.bind(&queue(0), exchange, "2").await?;
     client.confirm().await?;
-    for _ in 0..worker.below(100) + 10 {
-        if worker.oracle.is_stopping() {
+    for _ in 0..ctx.below(100) + 10 {
+        if ctx.oracle.is_stopping() {
             break;
         }
-        if worker.chance(0.1) {
-            let changed = queue(worker.below(QUEUES - 1) + 1);
-            change(worker, &mut client, exchange, &changed).await?;
+        if ctx.chance(0.1) {
+            let changed = queue(ctx.below(QUEUES - 1) + 1);
+            change_binding(ctx, &mut client, exchange, &changed).await?;
         }
-        let key = format!("key{}", worker.below(1000));
+        let key = format!("key{}", ctx.below(1000));
         let (returned, _) = client.publish_and_wait(exchange, &key).await?;
         if returned {
-            worker.oracle.violated("read-your-declares", format_args!("exchange '{exchange}' has returned a message with key '{key}', although '{}' is bound to it", queue(0)));
+            ctx.oracle.report_violation("read-your-declares", format_args!("exchange '{exchange}' has returned a message with key '{key}', although '{}' is bound to it", queue(0)));
         }
-        worker.think().await;
+        ctx.think().await;
     }
     client.close().await
 }
 
 /// A queue comes, changes its weight, or goes.
-async fn change(
-    worker: &mut Worker,
+async fn change_binding(
+    ctx: &mut WorkloadContext,
     client: &mut Client,
     exchange: &str,
     queue: &str,
-) -> Result<(), Failure> {
-    let weight = (worker.below(4) + 1).to_string();
-    match worker.below(3) {
+) -> Result<(), ClientError> {
+    let weight = (ctx.below(4) + 1).to_string();
+    match ctx.below(3) {
         0 => client.delete_queue(queue).await,
         1 => {
             client.declare_queue(queue, true, false).await?;

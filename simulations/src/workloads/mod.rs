@@ -15,7 +15,7 @@ mod rules;
 mod topology;
 pub(crate) mod traffic;
 
-use crate::client::{Client, Cuts, Failure};
+use crate::client::{Client, ClientError, DisconnectInjector};
 use crate::cluster::Cluster;
 use crate::options::{Options, pick};
 use crate::oracle::Oracle;
@@ -88,17 +88,17 @@ impl Workload {
 
 /// How messages are taken from queues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Take {
+pub enum ConsumeMode {
     /// As a consumer that acknowledges.
-    Acknowledged,
+    ManualAck,
     /// As a consumer that need not.
-    Given,
+    NoAck,
     /// One by one, some with and some without acknowledgement.
-    OneByOne,
+    Get,
 }
 
 /// One client.
-pub(crate) struct Worker {
+pub(crate) struct WorkloadContext {
     pub(crate) oracle: Oracle,
     cluster: Cluster,
     pub(crate) host: String,
@@ -106,13 +106,13 @@ pub(crate) struct Worker {
     nodes: usize,
     think: Duration,
     heartbeat_s: u16,
-    cuts: f64,
-    takes: Vec<Take>,
-    slow_ms: Vec<u64>,
+    disconnect_probability: f64,
+    consume_modes: Vec<ConsumeMode>,
+    processing_times_ms: Vec<u64>,
     one_queue: bool,
     lost_node_weight: usize,
     /// Choices added later draw from here, so that seeds go on meaning what they meant.
-    later: StdRng,
+    extra_rng: StdRng,
 }
 
 /// Name of a client in the timeline.
@@ -120,7 +120,7 @@ pub(crate) fn host(client: usize) -> String {
     format!("c{}", client + 1)
 }
 
-impl Worker {
+impl WorkloadContext {
     pub(crate) fn new(options: &Options, client: usize, cluster: Cluster, oracle: Oracle) -> Self {
         let rng = StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(40));
         Self {
@@ -131,12 +131,12 @@ impl Worker {
             nodes: options.nodes,
             think: options.think,
             heartbeat_s: options.heartbeat_s,
-            cuts: options.cuts,
-            takes: options.takes.clone(),
-            slow_ms: options.slow_ms.clone(),
+            disconnect_probability: options.disconnect_probability,
+            consume_modes: options.consume_modes.clone(),
+            processing_times_ms: options.processing_times_ms.clone(),
             one_queue: options.one_queue,
             lost_node_weight: options.lost_node_weight(),
-            later: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(24)),
+            extra_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(24)),
         }
     }
 
@@ -172,8 +172,8 @@ impl Worker {
     }
 
     /// How to take messages this time.
-    pub(crate) fn take(&mut self) -> Take {
-        *pick(&mut self.later, &self.takes)
+    pub(crate) fn consume_mode(&mut self) -> ConsumeMode {
+        *pick(&mut self.extra_rng, &self.consume_modes)
     }
 
     /// Where to publish: exchange and key.
@@ -196,12 +196,12 @@ impl Worker {
     }
 
     /// How long a consumer takes over a message: what is in no queue for long cannot go wrong there.
-    pub(crate) fn slowness(&mut self) -> Duration {
-        Duration::from_millis(*pick(&mut self.later, &self.slow_ms))
+    pub(crate) fn processing_time(&mut self) -> Duration {
+        Duration::from_millis(*pick(&mut self.extra_rng, &self.processing_times_ms))
     }
 
-    pub(crate) fn chance(&mut self, of: f64) -> bool {
-        self.rng.random_bool(of)
+    pub(crate) fn chance(&mut self, probability: f64) -> bool {
+        self.rng.random_bool(probability)
     }
 
     pub(crate) async fn think(&mut self) {
@@ -209,9 +209,16 @@ impl Worker {
         tokio::time::sleep(Duration::from_micros(self.rng.random_range(0..=micros))).await;
     }
 
-    pub(crate) async fn connect_to(&mut self, node: usize) -> Result<Client, Failure> {
-        let cuts = Cuts::new(self.rng.random(), self.cuts);
-        Client::connect(&self.oracle, &self.host, node, self.heartbeat_s, cuts).await
+    pub(crate) async fn connect_to(&mut self, node: usize) -> Result<Client, ClientError> {
+        let disconnects = DisconnectInjector::new(self.rng.random(), self.disconnect_probability);
+        Client::connect(
+            &self.oracle,
+            &self.host,
+            node,
+            self.heartbeat_s,
+            disconnects,
+        )
+        .await
     }
 
     /// Connects to some node, trying one after the other; none when the run is told to stop.

@@ -1,71 +1,79 @@
 //! Publishes to the shared traffic in bursts, with confirms, and moves on to another node now and then.
 
-use super::{Worker, traffic};
-use crate::client::{Client, Event, Failure};
+use super::{WorkloadContext, traffic};
+use crate::client::{Client, ClientError, Event};
 use std::time::Duration;
 
 /// After so long without a disturbance, no publish is refused.
-const CALM: Duration = Duration::from_secs(22);
+const STEADY_AFTER: Duration = Duration::from_secs(22);
 /// Between bursts at least: more than a few hundred messages a second show nothing new.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Publishes without a confirm at most.
 const WINDOW: usize = 200;
 
-pub(super) async fn run(worker: &mut Worker) {
-    while let Some(client) = worker.connect().await {
-        let bursts = worker.below(400) + 20;
+pub(super) async fn run(ctx: &mut WorkloadContext) {
+    while let Some(client) = ctx.connect().await {
+        let bursts = ctx.below(400) + 20;
         // Failures are judged where they happen; here they only mean another connection.
-        let _ = publish(worker, client, bursts).await;
-        worker.think().await;
+        let _ = publish(ctx, client, bursts).await;
+        ctx.think().await;
     }
 }
 
-async fn publish(worker: &mut Worker, mut client: Client, bursts: usize) -> Result<(), Failure> {
-    traffic::declare(&worker.oracle, &mut client).await?;
+async fn publish(
+    ctx: &mut WorkloadContext,
+    mut client: Client,
+    bursts: usize,
+) -> Result<(), ClientError> {
+    traffic::declare(&ctx.oracle, &mut client).await?;
     client.confirm().await?;
     for _ in 0..bursts {
-        if worker.oracle.is_stopping() {
+        if ctx.oracle.is_stopping() {
             break;
         }
-        let burst = worker.below(8) + 1;
-        let (exchange, key) = worker.target();
+        let burst = ctx.below(8) + 1;
+        let (exchange, key) = ctx.target();
         for _ in 0..burst {
             client.publish(exchange, key, false).await?;
         }
-        await_confirms(worker, &mut client, WINDOW).await?;
-        worker.think().await;
+        await_confirms(ctx, &mut client, WINDOW).await?;
+        ctx.think().await;
         tokio::time::sleep(PAUSE).await;
     }
-    await_confirms(worker, &mut client, 0).await?;
+    await_confirms(ctx, &mut client, 0).await?;
     client.close().await
 }
 
 /// Waits until at most so many publishes are unconfirmed.
-async fn await_confirms(worker: &Worker, client: &mut Client, most: usize) -> Result<(), Failure> {
-    while client.unconfirmed() > most || most > 0 {
-        let wait = if client.unconfirmed() > most {
+async fn await_confirms(
+    ctx: &WorkloadContext,
+    client: &mut Client,
+    max_unconfirmed: usize,
+) -> Result<(), ClientError> {
+    while client.unconfirmed() > max_unconfirmed || max_unconfirmed > 0 {
+        let wait = if client.unconfirmed() > max_unconfirmed {
             Duration::from_secs(30)
         } else {
             Duration::ZERO
         };
         match client.next_event(wait).await? {
-            Some(Event::Confirmed(ids, true)) => worker.oracle.confirmed(&ids),
+            Some(Event::Confirmed(ids, true)) => ctx.oracle.confirmed(&ids),
             Some(Event::Confirmed(ids, false)) => {
-                worker.oracle.refused(&ids);
-                if worker.oracle.is_calm_for(CALM) {
-                    let what = format!(
+                ctx.oracle.refused(&ids);
+                if ctx.oracle.is_steady_for(STEADY_AFTER) {
+                    let description = format!(
                         "{} had {} publishes refused, although nothing has happened since {:?}",
-                        worker.host,
+                        ctx.host,
                         ids.len(),
-                        worker.oracle.last_disturbed()
+                        ctx.oracle.last_disturbance()
                     );
-                    worker.oracle.violated("calm", what);
+                    ctx.oracle.report_violation("calm", description);
                 }
             }
             Some(Event::Delivered(_) | Event::Returned(_) | Event::Cancelled) => {}
-            None if client.unconfirmed() > most => {
+            None if client.unconfirmed() > max_unconfirmed => {
                 // A connection that says nothing for so long is given up; whether it may is judged by what was asked for.
-                return client.hung("confirms");
+                return client.report_timeout("confirms");
             }
             None => return Ok(()),
         }

@@ -3,37 +3,37 @@
 //! The client alone changes these names, so it knows after each answer what must be there. Durable things must be there whatever happens to the cluster; others
 //! may have gone with a node since something last happened.
 
-use super::Worker;
-use crate::client::{Client, Failure};
+use super::WorkloadContext;
+use crate::client::{Client, ClientError};
 use crate::invariants::{Fact, matches};
 use crate::options::node_name;
 use std::time::Duration;
 
 const NAME: &str = "read-your-declares";
 /// The server's code for a change that the cluster has not agreed on, and never will.
-const NOT_AGREED: u16 = 506;
+const NOT_COMMITTED: u16 = 506;
 const KINDS: [&str; 4] = ["direct", "fanout", "topic", "x-consistent-hash"];
 
 struct Exchange {
     name: String,
     kind: &'static str,
     durable: bool,
-    made: Duration,
+    created_at: Duration,
 }
 
 struct Queue {
     name: String,
     durable: bool,
-    made: Duration,
+    created_at: Duration,
 }
 
-struct Bound {
+struct Binding {
     exchange: String,
     queue: String,
     key: String,
 }
 
-impl Bound {
+impl Binding {
     fn fact(&self) -> Fact {
         Fact::Binding {
             source: self.exchange.clone(),
@@ -45,10 +45,10 @@ impl Bound {
 
 /// The objects that this client has made.
 #[derive(Default)]
-struct Own {
+struct OwnedObjects {
     exchanges: Vec<Exchange>,
     queues: Vec<Queue>,
-    bindings: Vec<Bound>,
+    bindings: Vec<Binding>,
     /// Names of queues that were deleted, free to be used again.
     free: Vec<String>,
     names: usize,
@@ -56,23 +56,20 @@ struct Own {
 
 /// A step under way: what is not known if it fails.
 struct Step<'a> {
-    worker: &'a mut Worker,
-    own: &'a mut Own,
+    ctx: &'a mut WorkloadContext,
+    own: &'a mut OwnedObjects,
 }
 
-pub(super) async fn run(worker: &mut Worker) {
-    let mut own = Own::default();
+pub(super) async fn run(ctx: &mut WorkloadContext) {
+    let mut own = OwnedObjects::default();
     let mut other: Option<Client> = None;
-    while let Some(mut client) = worker.connect().await {
-        for _ in 0..worker.below(150) + 5 {
-            if worker.oracle.is_stopping() {
+    while let Some(mut client) = ctx.connect().await {
+        for _ in 0..ctx.below(150) + 5 {
+            if ctx.oracle.is_stopping() {
                 return;
             }
             let node = client.node();
-            let mut step = Step {
-                worker,
-                own: &mut own,
-            };
+            let mut step = Step { ctx, own: &mut own };
             let failed = step
                 .run(&mut client)
                 .await
@@ -80,23 +77,23 @@ pub(super) async fn run(worker: &mut Worker) {
             if failed {
                 break;
             }
-            if step.worker.chance(0.6) {
-                step.look(node, &mut other).await;
+            if step.ctx.chance(0.6) {
+                step.verify_routing(node, &mut other).await;
             }
-            worker.think().await;
+            ctx.think().await;
         }
     }
 }
 
 impl Step<'_> {
     /// Makes one change.
-    async fn run(&mut self, client: &mut Client) -> Result<(), Failure> {
+    async fn run(&mut self, client: &mut Client) -> Result<(), ClientError> {
         let (exchanges, queues, bindings) = (
             self.own.exchanges.len(),
             self.own.queues.len(),
             self.own.bindings.len(),
         );
-        match self.worker.below(20) {
+        match self.ctx.below(20) {
             0..=3 if exchanges < 4 => self.declare_exchange(client).await,
             0..=7 if queues < 5 => self.declare_queue(client).await,
             8..=13 if exchanges > 0 && queues > 0 => self.bind(client).await,
@@ -111,34 +108,34 @@ impl Step<'_> {
 
     fn new_name(&mut self, letter: char) -> String {
         self.own.names += 1;
-        format!("t.{}.{letter}{}", self.worker.host, self.own.names)
+        format!("t.{}.{letter}{}", self.ctx.host, self.own.names)
     }
 
     fn establish(&self, fact: Fact, exists: bool) {
-        self.worker.oracle.state().declares.establish(fact, exists);
+        self.ctx.oracle.state().declares.establish(fact, exists);
     }
 
-    fn doubt(&self, fact: &Fact) {
-        self.worker.oracle.state().declares.doubt(fact);
+    fn retract(&self, fact: &Fact) {
+        self.ctx.oracle.state().declares.retract(fact);
     }
 
-    async fn declare_exchange(&mut self, client: &mut Client) -> Result<(), Failure> {
+    async fn declare_exchange(&mut self, client: &mut Client) -> Result<(), ClientError> {
         let exchange = Exchange {
             name: self.new_name('x'),
-            kind: self.worker.pick::<&'static str>(&KINDS),
-            durable: self.worker.chance(0.8),
-            made: self.worker.oracle.now(),
+            kind: self.ctx.pick::<&'static str>(&KINDS),
+            durable: self.ctx.chance(0.8),
+            created_at: self.ctx.oracle.now(),
         };
-        self.worker
+        self.ctx
             .oracle
             .state()
             .messages
-            .exchange(&exchange.name, exchange.kind);
+            .register_exchange(&exchange.name, exchange.kind);
         let result = client
             .declare_exchange(&exchange.name, exchange.kind, exchange.durable)
             .await;
-        self.expect(&result, true, "declare", &exchange.name, client.node());
-        self.note_refusal(&result, Fact::Exchange(exchange.name.clone()));
+        self.check_not_refused(&result, true, "declare", &exchange.name, client.node());
+        self.record_refusal(&result, Fact::Exchange(exchange.name.clone()));
         result?;
         if exchange.durable {
             self.establish(Fact::Exchange(exchange.name.clone()), true);
@@ -147,8 +144,8 @@ impl Step<'_> {
         Ok(())
     }
 
-    async fn declare_queue(&mut self, client: &mut Client) -> Result<(), Failure> {
-        let again = if self.worker.chance(0.5) {
+    async fn declare_queue(&mut self, client: &mut Client) -> Result<(), ClientError> {
+        let again = if self.ctx.chance(0.5) {
             self.own.free.pop()
         } else {
             None
@@ -156,15 +153,15 @@ impl Step<'_> {
         let name = again.unwrap_or_else(|| self.new_name('q'));
         let queue = Queue {
             name,
-            durable: self.worker.chance(0.75),
-            made: self.worker.oracle.now(),
+            durable: self.ctx.chance(0.75),
+            created_at: self.ctx.oracle.now(),
         };
-        self.doubt(&Fact::Queue(queue.name.clone()));
+        self.retract(&Fact::Queue(queue.name.clone()));
         let result = client
             .declare_queue(&queue.name, queue.durable, false)
             .await;
-        self.expect(&result, true, "declare", &queue.name, client.node());
-        self.note_refusal(&result, Fact::Queue(queue.name.clone()));
+        self.check_not_refused(&result, true, "declare", &queue.name, client.node());
+        self.record_refusal(&result, Fact::Queue(queue.name.clone()));
         result?;
         if queue.durable {
             self.establish(Fact::Queue(queue.name.clone()), true);
@@ -173,10 +170,10 @@ impl Step<'_> {
         Ok(())
     }
 
-    async fn bind(&mut self, client: &mut Client) -> Result<(), Failure> {
+    async fn bind(&mut self, client: &mut Client) -> Result<(), ClientError> {
         let (x, q) = (
-            self.worker.below(self.own.exchanges.len()),
-            self.worker.below(self.own.queues.len()),
+            self.ctx.below(self.own.exchanges.len()),
+            self.ctx.below(self.own.queues.len()),
         );
         let (exchange, queue) = (&self.own.exchanges[x], &self.own.queues[q]);
         let durable = exchange.durable && queue.durable;
@@ -185,14 +182,14 @@ impl Step<'_> {
             "x-consistent-hash" => &["1", "3"],
             _ => &["a.b", "c", "a.x"],
         };
-        let bound = Bound {
+        let bound = Binding {
             exchange: exchange.name.clone(),
             queue: queue.name.clone(),
-            key: (*self.worker.pick(keys)).to_owned(),
+            key: (*self.ctx.pick(keys)).to_owned(),
         };
-        self.doubt(&bound.fact());
+        self.retract(&bound.fact());
         let result = client.bind(&bound.queue, &bound.exchange, &bound.key).await;
-        self.expect(
+        self.check_not_refused(
             &result,
             durable,
             "bind",
@@ -200,44 +197,44 @@ impl Step<'_> {
             client.node(),
         );
         if result.is_err() {
-            let was_bound = self.knows(&bound);
+            let was_bound = self.has_binding(&bound);
             self.retire_queue(&bound.queue);
             self.retire_exchange(&bound.exchange);
             if !was_bound {
-                self.note_refusal(&result, bound.fact());
+                self.record_refusal(&result, bound.fact());
             }
             return result;
         }
         if durable {
             self.establish(bound.fact(), true);
         }
-        if !self.knows(&bound) {
+        if !self.has_binding(&bound) {
             self.own.bindings.push(bound);
         }
         Ok(())
     }
 
-    fn knows(&self, bound: &Bound) -> bool {
+    fn has_binding(&self, bound: &Binding) -> bool {
         let mut bindings = self.own.bindings.iter();
         bindings.any(|known| known.fact() == bound.fact())
     }
 
     /// An object that was not there, and is refused since no majority took it, is never made.
-    fn note_refusal(&self, result: &Result<(), Failure>, fact: Fact) {
-        if let Err(Failure::ConnectionClosed(NOT_AGREED, _)) = result {
+    fn record_refusal(&self, result: &Result<(), ClientError>, fact: Fact) {
+        if let Err(ClientError::ConnectionClosed(NOT_COMMITTED, _)) = result {
             self.establish(fact, false);
         }
     }
 
-    async fn unbind(&mut self, client: &mut Client) -> Result<(), Failure> {
-        let place = self.worker.below(self.own.bindings.len());
-        let bound = self.own.bindings.swap_remove(place);
+    async fn unbind(&mut self, client: &mut Client) -> Result<(), ClientError> {
+        let index = self.ctx.below(self.own.bindings.len());
+        let bound = self.own.bindings.swap_remove(index);
         let durable = self.is_durable(&bound);
-        self.doubt(&bound.fact());
+        self.retract(&bound.fact());
         let result = client
             .unbind(&bound.queue, &bound.exchange, &bound.key)
             .await;
-        self.expect(
+        self.check_not_refused(
             &result,
             durable,
             "unbind",
@@ -253,20 +250,20 @@ impl Step<'_> {
         Ok(())
     }
 
-    async fn delete_queue(&mut self, client: &mut Client) -> Result<(), Failure> {
-        let place = self.worker.below(self.own.queues.len());
-        let queue = self.own.queues.swap_remove(place);
+    async fn delete_queue(&mut self, client: &mut Client) -> Result<(), ClientError> {
+        let index = self.ctx.below(self.own.queues.len());
+        let queue = self.own.queues.swap_remove(index);
         let facts: Vec<Fact> = self
             .own
             .bindings
             .iter()
             .filter(|bound| bound.queue == queue.name)
-            .map(Bound::fact)
+            .map(Binding::fact)
             .chain([Fact::Queue(queue.name.clone())])
             .collect();
-        facts.iter().for_each(|fact| self.doubt(fact));
+        facts.iter().for_each(|fact| self.retract(fact));
         let result = client.delete_queue(&queue.name).await;
-        self.expect(&result, true, "delete", &queue.name, client.node());
+        self.check_not_refused(&result, true, "delete", &queue.name, client.node());
         if let Err(failure) = result {
             self.retire_queue(&queue.name);
             return Err(failure);
@@ -279,22 +276,22 @@ impl Step<'_> {
         Ok(())
     }
 
-    async fn delete_exchange(&mut self, client: &mut Client) -> Result<(), Failure> {
-        let place = self.worker.below(self.own.exchanges.len());
-        let name = self.own.exchanges[place].name.clone();
-        self.doubt(&Fact::Exchange(name.clone()));
+    async fn delete_exchange(&mut self, client: &mut Client) -> Result<(), ClientError> {
+        let index = self.ctx.below(self.own.exchanges.len());
+        let name = self.own.exchanges[index].name.clone();
+        self.retract(&Fact::Exchange(name.clone()));
         let facts: Vec<Fact> = self
             .own
             .bindings
             .iter()
             .filter(|bound| bound.exchange == name)
-            .map(Bound::fact)
+            .map(Binding::fact)
             .chain([Fact::Exchange(name.clone())])
             .collect();
         // Its name is never used again, whatever comes of it.
         self.retire_exchange(&name);
         let result = client.delete_exchange(&name).await;
-        self.expect(&result, true, "delete", &name, client.node());
+        self.check_not_refused(&result, true, "delete", &name, client.node());
         result?;
         facts
             .into_iter()
@@ -302,7 +299,7 @@ impl Step<'_> {
         Ok(())
     }
 
-    fn is_durable(&self, bound: &Bound) -> bool {
+    fn is_durable(&self, bound: &Binding) -> bool {
         let exchange = self
             .own
             .exchanges
@@ -318,21 +315,21 @@ impl Step<'_> {
     }
 
     /// Nobody else changes these names, so a refusal means that a node did not know what was answered before, unless it may have gone with another node.
-    fn expect(
+    fn check_not_refused(
         &self,
-        result: &Result<(), Failure>,
-        sure: bool,
-        what: &str,
-        whom: &str,
+        result: &Result<(), ClientError>,
+        must_succeed: bool,
+        operation: &str,
+        object: &str,
         node: usize,
     ) {
-        if let Err(Failure::ChannelClosed(code, text)) = result
-            && sure
+        if let Err(ClientError::ChannelClosed(code, text)) = result
+            && must_succeed
         {
-            self.worker.oracle.violated(
+            self.ctx.oracle.report_violation(
                 NAME,
                 format_args!(
-                    "{} has refused to {what} {whom}: {code} {text}",
+                    "{} has refused to {operation} {object}: {code} {text}",
                     node_name(node)
                 ),
             );
@@ -351,37 +348,37 @@ impl Step<'_> {
         exchanges
             .iter()
             .for_each(|exchange| self.retire_exchange(exchange));
-        self.doubt(&Fact::Queue(name.to_owned()));
+        self.retract(&Fact::Queue(name.to_owned()));
         self.own.queues.retain(|queue| queue.name != name);
     }
 
     fn retire_exchange(&mut self, name: &str) {
-        self.doubt(&Fact::Exchange(name.to_owned()));
+        self.retract(&Fact::Exchange(name.to_owned()));
         for bound in self
             .own
             .bindings
             .iter()
             .filter(|bound| bound.exchange == name)
         {
-            self.doubt(&bound.fact());
+            self.retract(&bound.fact());
         }
         self.own.bindings.retain(|bound| bound.exchange != name);
         self.own.exchanges.retain(|exchange| exchange.name != name);
     }
 
     /// Publishes to an own exchange through another node than `node`, and holds what becomes of it against what must be there.
-    async fn look(&mut self, node: usize, other: &mut Option<Client>) {
+    async fn verify_routing(&mut self, node: usize, other: &mut Option<Client>) {
         if self.own.exchanges.is_empty() {
             return;
         }
-        if self.worker.chance(0.05) {
+        if self.ctx.chance(0.05) {
             *other = None;
         }
         let mut client = match other.take() {
             Some(client) => client,
             None => {
-                let elsewhere = self.worker.node_other_than(node);
-                match self.worker.connect_to(elsewhere).await {
+                let elsewhere = self.ctx.node_other_than(node);
+                match self.ctx.connect_to(elsewhere).await {
                     Ok(mut client) => match client.confirm().await {
                         Ok(()) => client,
                         Err(_) => return,
@@ -390,28 +387,28 @@ impl Step<'_> {
                 }
             }
         };
-        let place = self.worker.below(self.own.exchanges.len());
-        let key = *self.worker.pick(&["a.b", "c", "a.x"]);
-        let began = self.worker.oracle.now();
-        let name = self.own.exchanges[place].name.clone();
+        let index = self.ctx.below(self.own.exchanges.len());
+        let key = *self.ctx.pick(&["a.b", "c", "a.x"]);
+        let began = self.ctx.oracle.now();
+        let name = self.own.exchanges[index].name.clone();
         let result = client.publish_and_wait(&name, key).await;
         match result {
             Ok((returned, ok)) => {
-                self.judge(place, key, returned, ok, client.node(), began);
+                self.check_publish_result(index, key, returned, ok, client.node(), began);
                 *other = Some(client);
             }
-            Err(Failure::ChannelClosed(code, text)) => {
-                if self.own.exchanges[place].durable
-                    || self.worker.oracle.last_disturbed() < self.own.exchanges[place].made
+            Err(ClientError::ChannelClosed(code, text)) => {
+                if self.own.exchanges[index].durable
+                    || self.ctx.oracle.last_disturbance() < self.own.exchanges[index].created_at
                 {
-                    self.worker.oracle.violated(NAME, format_args!("{} refuses a publish to '{name}', whose declare was answered: {code} {text}", node_name(client.node())));
+                    self.ctx.oracle.report_violation(NAME, format_args!("{} refuses a publish to '{name}', whose declare was answered: {code} {text}", node_name(client.node())));
                 }
             }
             Err(_) => {}
         }
     }
 
-    fn judge(
+    fn check_publish_result(
         &self,
         exchange: usize,
         key: &str,
@@ -421,7 +418,7 @@ impl Step<'_> {
         began: Duration,
     ) {
         let exchange = &self.own.exchanges[exchange];
-        let hits: Vec<&Bound> = self
+        let hits: Vec<&Binding> = self
             .own
             .bindings
             .iter()
@@ -429,34 +426,34 @@ impl Step<'_> {
                 bound.exchange == exchange.name && matches(exchange.kind, &bound.key, key)
             })
             .collect();
-        let quiet_since = |made: Duration| self.worker.oracle.last_disturbed() < made;
-        let is_there = |bound: &&&Bound| {
-            let made = self
+        let quiet_since = |created_at: Duration| self.ctx.oracle.last_disturbance() < created_at;
+        let must_exist = |bound: &&&Binding| {
+            let created_at = self
                 .own
                 .queues
                 .iter()
                 .find(|queue| queue.name == bound.queue)
-                .map_or(began, |queue| queue.made);
-            self.is_durable(bound) || quiet_since(made.min(exchange.made))
+                .map_or(began, |queue| queue.created_at);
+            self.is_durable(bound) || quiet_since(created_at.min(exchange.created_at))
         };
-        if let Some(bound) = hits.iter().find(is_there)
+        if let Some(bound) = hits.iter().find(must_exist)
             && returned
         {
-            let what = format!(
+            let description = format!(
                 "{} has returned a message with key '{key}' to '{}', although the {} was answered",
                 node_name(node),
                 exchange.name,
                 bound.fact()
             );
-            self.worker.oracle.violated(NAME, what);
+            self.ctx.oracle.report_violation(NAME, description);
         }
         if hits.is_empty() && !returned && ok {
-            let what = format!(
+            let description = format!(
                 "{} has routed a message with key '{key}' to '{}', although nothing that matches is bound to it",
                 node_name(node),
                 exchange.name
             );
-            self.worker.oracle.violated(NAME, what);
+            self.ctx.oracle.report_violation(NAME, description);
         }
     }
 }

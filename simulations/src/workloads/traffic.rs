@@ -1,6 +1,6 @@
 //! The shared traffic: exchanges, queues and bindings that publishers and consumers agree on.
 
-use crate::client::{Client, Failure};
+use crate::client::{Client, ClientError};
 use crate::oracle::Oracle;
 
 /// Durable queues: nobody deletes them.
@@ -45,9 +45,9 @@ pub(crate) fn is_drained(exchange: &str, key: &str) -> bool {
 }
 
 /// Declares everything; what is there already is fine.
-pub(crate) async fn declare(oracle: &Oracle, client: &mut Client) -> Result<(), Failure> {
+pub(crate) async fn declare(oracle: &Oracle, client: &mut Client) -> Result<(), ClientError> {
     for (exchange, kind) in EXCHANGES {
-        oracle.state().messages.exchange(exchange, kind);
+        oracle.state().messages.register_exchange(exchange, kind);
         client.declare_exchange(exchange, kind, true).await?;
     }
     for queue in QUEUES {

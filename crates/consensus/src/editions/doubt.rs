@@ -4,59 +4,64 @@ use std::sync::atomic::Ordering;
 
 use warren_model::planted;
 
-use super::Editions;
-use super::floors::{Floors, Reach};
+use super::DataGenerations;
+use super::floors::{RaftPosition, VoteLowerBounds};
 use crate::raft::MetricsReceiver;
 use crate::wire::{Reply, Request};
 
-impl Editions {
-    pub(super) fn set_floors(&self, floors: Option<Floors>) {
-        let has_floors = floors.is_some() && !planted!(FloorsIgnored);
-        self.inner.has_floors.store(has_floors, Ordering::Release);
-        self.inner.floors.send_replace(floors);
+impl DataGenerations {
+    pub(super) fn set_lower_bounds(&self, bounds: Option<VoteLowerBounds>) {
+        let has_bounds = bounds.is_some() && !planted!(FloorsIgnored);
+        self.inner
+            .has_lower_bounds
+            .store(has_bounds, Ordering::Release);
+        self.inner.lower_bounds.send_replace(bounds);
     }
 
     /// The names of the nodes without whose answer this one does not take part.
-    pub(crate) fn awaited(&self) -> Vec<String> {
-        let floors = self.inner.floors.borrow();
-        floors.as_ref().map(Floors::awaited).unwrap_or_default()
+    pub(crate) fn awaited_peers(&self) -> Vec<String> {
+        let bounds = self.inner.lower_bounds.borrow();
+        bounds
+            .as_ref()
+            .map(VoteLowerBounds::awaited_peers)
+            .unwrap_or_default()
     }
 
     /// Tells the floors something new, and draws the consequences.
-    pub(crate) fn tell_floors(&self, tell: impl FnOnce(&mut Floors)) {
-        self.inner.floors.send_modify(|floors| {
-            if let Some(floors) = floors {
-                tell(floors);
+    pub(crate) fn update_lower_bounds(&self, update: impl FnOnce(&mut VoteLowerBounds)) {
+        self.inner.lower_bounds.send_modify(|bounds| {
+            if let Some(bounds) = bounds {
+                update(bounds);
             }
         });
-        self.judge();
-        self.inner.words.notify_one();
+        self.evaluate();
+        self.inner.report_received.notify_one();
     }
 
-    pub(crate) fn floor(&self, group: u64) -> Option<Reach> {
-        self.inner.floors.borrow().as_ref()?.of(group)
+    pub(crate) fn lower_bound(&self, group: u64) -> Option<RaftPosition> {
+        self.inner.lower_bounds.borrow().as_ref()?.for_group(group)
     }
 
     /// The answer to a request in a group, another node's or this one's, that is below its floor.
     #[inline]
     pub(crate) fn refusal(&self, group: u64, request: &Request) -> Option<Reply> {
-        if !self.inner.has_floors.load(Ordering::Acquire) {
+        if !self.inner.has_lower_bounds.load(Ordering::Acquire) {
             return None;
         }
-        self.floor(group)?.refusal(request)
+        self.lower_bound(group)?.refusal(request)
     }
 
     /// This node has come as far itself.
-    pub(crate) fn drop_floors(&self) {
-        self.set_floors(None);
+    pub(crate) fn clear_lower_bounds(&self) {
+        self.set_lower_bounds(None);
     }
 
     /// Waits until there are no floors.
-    pub(crate) async fn is_whole(&self) {
+    pub(crate) async fn wait_data_complete(&self) {
         // The sender lives as long as `self`.
         let _ = self
             .inner
-            .floors
+            .lower_bounds
             .subscribe()
             .wait_for(Option::is_none)
             .await;

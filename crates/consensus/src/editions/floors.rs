@@ -2,7 +2,7 @@
 //! each group. Pure.
 //!
 //! A promise that has counted is on the disk of another voter, too: the entry that was
-//! acknowledged, or the vote of the candidate who was voted for. So a node that has the [`Reach`]
+//! acknowledged, or the vote of the candidate who was voted for. So a node that has the [`RaftPosition`]
 //! of all others, and behaves as if it had come as far itself, breaks none that it has forgotten.
 //! That is its **floor** in a group, until it has come so far.
 //!
@@ -22,14 +22,14 @@ use crate::wire::{Reply, Request};
 
 /// How far a node has come in a group.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
-pub(crate) struct Reach {
+pub(crate) struct RaftPosition {
     /// The term of its vote, and who has it.
     pub(crate) vote: (u64, NodeId),
     /// The last entry of its log.
     pub(crate) last: Option<LogIdRecord>,
 }
 
-impl Reach {
+impl RaftPosition {
     fn last(self) -> Option<LogId> {
         self.last.map(LogId::from)
     }
@@ -86,61 +86,64 @@ impl Reach {
             | Request::Release { .. }
             | Request::ReadIndex
             | Request::Probe
-            | Request::Promise { .. }
+            | Request::BootstrapPromise { .. }
             | Request::Join { .. }
-            | Request::ComeUp
-            | Request::Reaches => None,
+            | Request::NodeUpCheck
+            | Request::Positions => None,
         }
     }
 }
 
 /// The others' answers.
 #[derive(Debug)]
-pub(crate) struct Floors {
+pub(crate) struct VoteLowerBounds {
     /// Names of the other members, by the newest membership that was heard of: nodes may have come
     /// and gone since the copy was made.
     others: BTreeSet<String>,
     others_as_of: Option<LogId>,
     /// By name and group.
-    said: BTreeMap<String, BTreeMap<u64, Reach>>,
+    reported: BTreeMap<String, BTreeMap<u64, RaftPosition>>,
 }
 
-impl Floors {
+impl VoteLowerBounds {
     pub(crate) fn new(others: BTreeSet<String>, as_of: Option<LogId>) -> Self {
         Self {
             others,
             others_as_of: as_of,
-            said: BTreeMap::new(),
+            reported: BTreeMap::new(),
         }
     }
 
     /// Somebody's log has these members beside this node, from that entry on.
-    pub(crate) fn hear_of(&mut self, others: BTreeSet<String>, as_of: Option<LogId>) {
+    pub(crate) fn record_members(&mut self, others: BTreeSet<String>, as_of: Option<LogId>) {
         if as_of > self.others_as_of {
             (self.others, self.others_as_of) = (others, as_of);
         }
     }
 
     /// A node says how far it has come in the groups that it votes in.
-    pub(crate) fn hear(&mut self, name: &str, reaches: Vec<(u64, Reach)>) {
-        let before = self.said.get(name);
-        let sunk = |(group, reach): (u64, Reach)| match before {
-            Some(before) => Some((group, before.get(&group)?.lower(reach))),
-            None => Some((group, reach)),
+    pub(crate) fn record_positions(&mut self, name: &str, positions: Vec<(u64, RaftPosition)>) {
+        let before = self.reported.get(name);
+        let lowered = |(group, position): (u64, RaftPosition)| match before {
+            Some(before) => Some((group, before.get(&group)?.lower(position))),
+            None => Some((group, position)),
         };
-        let now = reaches.into_iter().filter_map(sunk).collect();
-        self.said.insert(name.to_owned(), now);
+        let current = positions.into_iter().filter_map(lowered).collect();
+        self.reported.insert(name.to_owned(), current);
     }
 
     /// Names of those whose answer is missing.
-    pub(crate) fn awaited(&self) -> Vec<String> {
-        let is_missing = |name: &&String| !self.said.contains_key(*name);
+    pub(crate) fn awaited_peers(&self) -> Vec<String> {
+        let is_missing = |name: &&String| !self.reported.contains_key(*name);
         self.others.iter().filter(is_missing).cloned().collect()
     }
 
-    pub(crate) fn of(&self, group: u64) -> Option<Reach> {
-        let all = self.said.values().filter_map(|said| said.get(&group));
-        all.copied().reduce(Reach::higher)
+    pub(crate) fn for_group(&self, group: u64) -> Option<RaftPosition> {
+        let all = self
+            .reported
+            .values()
+            .filter_map(|reported| reported.get(&group));
+        all.copied().reduce(RaftPosition::higher)
     }
 }
 
@@ -157,9 +160,9 @@ mod tests {
         })
     }
 
-    fn reach(term: u64, last: Option<LogIdRecord>) -> Reach {
+    fn position(term: u64, last: Option<LogIdRecord>) -> RaftPosition {
         let vote = (term, NodeId(5));
-        Reach { vote, last }
+        RaftPosition { vote, last }
     }
 
     fn vote(term: u64, node: u64) -> VoteRecord {
@@ -175,35 +178,35 @@ mod tests {
     }
 
     #[test]
-    fn the_members_of_the_newest_log_are_awaited() {
+    fn newest_membership_determines_awaited_peers() {
         let at = |index| last(1, index).map(LogId::from);
-        let mut floors = Floors::new(names(&["b", "c"]), at(5));
-        floors.hear("b", Vec::new());
-        floors.hear_of(names(&["b"]), at(4));
-        assert_eq!(floors.awaited(), ["c"]);
-        floors.hear_of(names(&["b", "d"]), at(6));
-        assert_eq!(floors.awaited(), ["d"]);
+        let mut bounds = VoteLowerBounds::new(names(&["b", "c"]), at(5));
+        bounds.record_positions("b", Vec::new());
+        bounds.record_members(names(&["b"]), at(4));
+        assert_eq!(bounds.awaited_peers(), ["c"]);
+        bounds.record_members(names(&["b", "d"]), at(6));
+        assert_eq!(bounds.awaited_peers(), ["d"]);
     }
 
     #[test]
-    fn a_floor_is_the_furthest_of_all_answers_and_only_sinks() {
-        let mut floors = Floors::new(names(&["b", "c"]), None);
-        floors.hear("b", vec![(1, reach(3, last(3, 9)))]);
-        assert_eq!(floors.awaited(), ["c"]);
-        floors.hear("c", vec![(1, reach(4, last(2, 20)))]);
-        assert!(floors.awaited().is_empty());
-        assert_eq!(floors.of(1), Some(reach(4, last(3, 9))));
-        let later = reach(7, last(7, 30));
-        floors.hear("b", vec![(1, later), (2, later)]);
-        assert_eq!(floors.of(1), Some(reach(4, last(3, 9))));
-        assert_eq!(floors.of(2), None);
-        floors.hear("b", Vec::new());
-        assert_eq!(floors.of(1), Some(reach(4, last(2, 20))));
+    fn lower_bound_is_max_of_peers_and_never_rises() {
+        let mut bounds = VoteLowerBounds::new(names(&["b", "c"]), None);
+        bounds.record_positions("b", vec![(1, position(3, last(3, 9)))]);
+        assert_eq!(bounds.awaited_peers(), ["c"]);
+        bounds.record_positions("c", vec![(1, position(4, last(2, 20)))]);
+        assert!(bounds.awaited_peers().is_empty());
+        assert_eq!(bounds.for_group(1), Some(position(4, last(3, 9))));
+        let later = position(7, last(7, 30));
+        bounds.record_positions("b", vec![(1, later), (2, later)]);
+        assert_eq!(bounds.for_group(1), Some(position(4, last(3, 9))));
+        assert_eq!(bounds.for_group(2), None);
+        bounds.record_positions("b", Vec::new());
+        assert_eq!(bounds.for_group(1), Some(position(4, last(2, 20))));
     }
 
     #[test]
-    fn a_candidate_needs_a_later_term_and_as_long_a_log() {
-        let floor = reach(4, last(3, 9));
+    fn candidate_needs_later_term_and_up_to_date_log() {
+        let bound = position(4, last(3, 9));
         for (term, last, is_refused) in [
             (5, last(3, 9), false),
             (5, last(4, 2), false),
@@ -219,18 +222,18 @@ mod tests {
             let refusal = is_refused.then_some(Reply::Vote {
                 vote: vote(4, 5),
                 granted: false,
-                last: floor.last,
+                last: bound.last,
             });
             for request in [Request::Vote(candidacy), Request::PreVote(candidacy)] {
-                assert_eq!(floor.refusal(&request), refusal, "{request:?}");
+                assert_eq!(bound.refusal(&request), refusal, "{request:?}");
             }
         }
     }
 
     #[test]
-    fn a_leader_that_was_voted_out_is_not_followed() {
+    fn append_from_deposed_leader_is_refused() {
         let refusal = |term, node| {
-            reach(4, None).refusal(&Request::Append {
+            position(4, None).refusal(&Request::Append {
                 vote: vote(term, node),
                 previous: None,
                 committed: None,

@@ -5,24 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::{Mutex, RwLock};
 use warren_model::NodeId;
 
-type Waiting = Box<dyn FnOnce() + Send>;
+type HeldRequest = Box<dyn FnOnce() + Send>;
 
 /// Lets requests of some nodes through at once, and has those of others wait. Each node's are
 /// served in the order of their coming.
 #[derive(Default)]
-pub(super) struct Gate {
+pub(super) struct RequestGate {
     open: RwLock<BTreeSet<NodeId>>,
-    waiting: Mutex<Closed>,
+    waiting: Mutex<HeldRequests>,
 }
 
 #[derive(Default)]
-struct Closed {
-    waiting: BTreeMap<NodeId, Vec<Waiting>>,
+struct HeldRequests {
+    waiting: BTreeMap<NodeId, Vec<HeldRequest>>,
     /// Nobody is let through any more.
-    for_good: bool,
+    permanent: bool,
 }
 
-impl Gate {
+impl RequestGate {
     /// Serves a request now, or once the gate opens for its sender. It is dropped if that never
     /// comes.
     pub(super) fn enter(&self, from: NodeId, serve: impl FnOnce() + Send + 'static) {
@@ -30,7 +30,7 @@ impl Gate {
             return serve();
         }
         let mut closed = self.waiting.lock();
-        if closed.for_good {
+        if closed.permanent {
             return;
         }
         // It may have been opened meanwhile.
@@ -49,7 +49,7 @@ impl Gate {
     pub(super) fn open(&self, to: NodeId) {
         // Traffic that comes meanwhile waits for the lock, and so for what came before it.
         let mut closed = self.waiting.lock();
-        if closed.for_good || self.is_open(to) {
+        if closed.permanent || self.is_open(to) {
             return;
         }
         for serve in closed.waiting.remove(&to).unwrap_or_default() {
@@ -66,9 +66,9 @@ impl Gate {
     }
 
     /// Lets nobody through from now on.
-    pub(super) fn close_for_good(&self) {
+    pub(super) fn close_permanently(&self) {
         let mut closed = self.waiting.lock();
-        closed.for_good = true;
+        closed.permanent = true;
         self.open.write().clear();
         closed.waiting.clear();
     }
@@ -87,7 +87,7 @@ mod tests {
     struct Served(Arc<Mutex<Vec<u32>>>);
 
     impl Served {
-        fn enter(&self, gate: &Gate, from: NodeId, number: u32) {
+        fn enter(&self, gate: &RequestGate, from: NodeId, number: u32) {
             let served = self.clone();
             gate.enter(from, move || served.0.lock().push(number));
         }
@@ -98,8 +98,8 @@ mod tests {
     }
 
     #[test]
-    fn requests_wait_for_their_senders_turn_and_keep_their_order() {
-        let (gate, served) = (Gate::default(), Served::default());
+    fn requests_wait_until_sender_is_admitted_and_keep_order() {
+        let (gate, served) = (RequestGate::default(), Served::default());
         served.enter(&gate, A, 1);
         served.enter(&gate, B, 2);
         served.enter(&gate, A, 3);
@@ -121,11 +121,11 @@ mod tests {
     }
 
     #[test]
-    fn once_closed_for_good_nothing_is_served() {
-        let (gate, served) = (Gate::default(), Served::default());
+    fn permanently_closed_gate_serves_nothing() {
+        let (gate, served) = (RequestGate::default(), Served::default());
         gate.open(A);
         served.enter(&gate, B, 1);
-        gate.close_for_good();
+        gate.close_permanently();
         for from in [A, B] {
             gate.open(from);
             served.enter(&gate, from, 2);

@@ -6,39 +6,40 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio::sync::Notify;
 use warren_storage::{
-    Done, LogBounds, LogEntry, LogStore, StateStore, Storage, StorageError, StorageStats,
+    LogBounds, LogEntry, LogStore, StateStore, Storage, StorageError, StorageStats, WriteCallback,
 };
 
 /// Changes since the last look that call for writing editions down.
 #[derive(Default)]
-pub(super) struct Written {
+pub(super) struct WriteSignal {
     /// Promises of this node.
-    promises: AtomicBool,
+    raft_write: AtomicBool,
     /// Another node's edition.
-    word: AtomicBool,
+    peer_generation: AtomicBool,
     notify: Notify,
 }
 
-impl Written {
-    fn note(&self) {
+impl WriteSignal {
+    fn note_raft_write(&self) {
         // Written all the time, and looked at twice a second.
-        if !self.promises.load(Ordering::Relaxed) && !self.promises.swap(true, Ordering::AcqRel) {
+        if !self.raft_write.load(Ordering::Relaxed) && !self.raft_write.swap(true, Ordering::AcqRel)
+        {
             self.notify.notify_one();
         }
     }
 
     /// Another node has told a later edition.
-    pub(super) fn heard(&self) {
-        self.word.store(true, Ordering::Release);
+    pub(super) fn note_peer_generation(&self) {
+        self.peer_generation.store(true, Ordering::Release);
         self.notify.notify_one();
     }
 
     /// Waits until there is something since the last call has returned. Whether it is promises.
     pub(super) async fn wait(&self) -> bool {
         loop {
-            let promises = self.promises.swap(false, Ordering::AcqRel);
-            if self.word.swap(false, Ordering::AcqRel) || promises {
-                return promises;
+            let raft_write = self.raft_write.swap(false, Ordering::AcqRel);
+            if self.peer_generation.swap(false, Ordering::AcqRel) || raft_write {
+                return raft_write;
             }
             self.notify.notified().await;
         }
@@ -46,22 +47,22 @@ impl Written {
 }
 
 /// The storage, as all groups use it.
-pub(super) struct Watched {
+pub(super) struct TrackedStorage {
     inner: Arc<dyn Storage>,
-    log: Arc<WatchedLog>,
+    log: Arc<TrackedLog>,
 }
 
-impl Watched {
-    pub(super) fn new(inner: Arc<dyn Storage>, written: Arc<Written>) -> Self {
-        let log = Arc::new(WatchedLog {
+impl TrackedStorage {
+    pub(super) fn new(inner: Arc<dyn Storage>, signal: Arc<WriteSignal>) -> Self {
+        let log = Arc::new(TrackedLog {
             inner: inner.log(),
-            written,
+            signal,
         });
         Self { inner, log }
     }
 }
 
-impl Storage for Watched {
+impl Storage for TrackedStorage {
     fn log(&self) -> Arc<dyn LogStore> {
         Arc::clone(&self.log) as Arc<dyn LogStore>
     }
@@ -78,8 +79,8 @@ impl Storage for Watched {
         self.inner.failure()
     }
 
-    fn damage(&self) -> Option<StorageError> {
-        self.inner.damage()
+    fn corruption(&self) -> Option<StorageError> {
+        self.inner.corruption()
     }
 
     fn close(&self) -> Result<(), StorageError> {
@@ -87,23 +88,23 @@ impl Storage for Watched {
     }
 }
 
-struct WatchedLog {
+struct TrackedLog {
     inner: Arc<dyn LogStore>,
-    written: Arc<Written>,
+    signal: Arc<WriteSignal>,
 }
 
-impl LogStore for WatchedLog {
-    fn append(&self, group: u64, entries: Vec<LogEntry>, done: Done) {
+impl LogStore for TrackedLog {
+    fn append(&self, group: u64, entries: Vec<LogEntry>, done: WriteCallback) {
         self.inner.append(group, entries, done);
-        self.written.note();
+        self.signal.note_raft_write();
     }
 
-    fn truncate_after(&self, group: u64, last_kept: u64, done: Done) {
+    fn truncate_after(&self, group: u64, last_kept: u64, done: WriteCallback) {
         self.inner.truncate_after(group, last_kept, done);
-        self.written.note();
+        self.signal.note_raft_write();
     }
 
-    fn purge(&self, group: u64, through: u64, done: Done) {
+    fn purge(&self, group: u64, through: u64, done: WriteCallback) {
         self.inner.purge(group, through, done);
     }
 
@@ -121,9 +122,9 @@ impl LogStore for WatchedLog {
         self.inner.bounds(group)
     }
 
-    fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: Done) {
+    fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: WriteCallback) {
         self.inner.put_record(group, name, value, done);
-        self.written.note();
+        self.signal.note_raft_write();
     }
 
     fn get_record(&self, group: u64, name: &'static str) -> Result<Option<Bytes>, StorageError> {

@@ -24,20 +24,20 @@ use warren_model::{Incarnation, planted};
 
 /// An edition of a node's data: which start of the node has written it, and a count.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(crate) struct Edition(pub(crate) u64);
+pub(crate) struct DataGeneration(pub(crate) u64);
 
 /// Editions that a node may have written before its end without anybody's hearing of them.
-const UNHEARD: u64 = 2;
+const UNREPORTED_MAX: u64 = 2;
 /// How long links may take that come up together with the first.
-const MOMENT: Duration = Duration::from_millis(100);
+const LINK_GRACE_PERIOD: Duration = Duration::from_millis(100);
 /// By how much longer a majority is waited for than those that are missing beside one.
-const FOR_MAJORITY: u32 = 10;
-const START_SHIFT: u32 = 32;
+const NO_MAJORITY_FACTOR: u32 = 10;
+const INCARNATION_SHIFT: u32 = 32;
 
-impl Edition {
+impl DataGeneration {
     /// The edition before the first one of a start.
-    pub(crate) fn before(start: Incarnation) -> Self {
-        Self(start.0 << START_SHIFT)
+    pub(crate) fn before(incarnation: Incarnation) -> Self {
+        Self(incarnation.0 << INCARNATION_SHIFT)
     }
 
     pub(crate) fn next(self) -> Self {
@@ -45,24 +45,24 @@ impl Edition {
     }
 
     /// The start that has written it.
-    pub(crate) fn start(self) -> Incarnation {
-        Incarnation(self.0 >> START_SHIFT)
+    pub(crate) fn incarnation(self) -> Incarnation {
+        Incarnation(self.0 >> INCARNATION_SHIFT)
     }
 }
 
 /// The reports of other nodes since this node's start.
 #[derive(Debug, Default)]
-pub(crate) struct Witnesses {
+pub(crate) struct PeerReports {
     /// The edition that was on the disk at the start.
-    found: Edition,
+    at_startup: DataGeneration,
     /// Whether this node votes in the metadata group.
     votes: bool,
     /// Names of the other nodes, and whether they vote there.
     others: BTreeMap<String, bool>,
     /// Of whom the word is there, and whether it was in touch with this node until its end.
-    heard: BTreeMap<String, bool>,
+    reported: BTreeMap<String, bool>,
     /// The latest edition that somebody knows of, if that is later than it can be.
-    later: Option<Edition>,
+    later: Option<DataGeneration>,
     /// Since when anybody has been heard.
     first: Option<Instant>,
     /// Since when a majority has been heard.
@@ -71,21 +71,25 @@ pub(crate) struct Witnesses {
 
 /// The verdict on this node's data.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum RollbackVerdict {
     /// Nobody who would have to know knows anything later.
-    Newest,
+    Current,
     /// Somebody knows a later edition than this one.
-    Older,
+    RolledBack,
     /// Not enough have said anything: ask again then, or when somebody has.
-    Open(Option<Instant>),
+    Undecided(Option<Instant>),
 }
 
-impl Witnesses {
+impl PeerReports {
     /// `members` are the metadata group's by name, and whether they vote; where there is no group
     /// yet, nobody does.
-    pub(crate) fn new(found: Edition, me: &str, mut members: BTreeMap<String, bool>) -> Self {
+    pub(crate) fn new(
+        at_startup: DataGeneration,
+        me: &str,
+        mut members: BTreeMap<String, bool>,
+    ) -> Self {
         Self {
-            found,
+            at_startup,
             votes: members.remove(me).unwrap_or(false),
             others: members,
             ..Self::default()
@@ -94,59 +98,69 @@ impl Witnesses {
 
     /// Somebody says what edition of this node's data it knows. `now` is the one on the disk. One
     /// of an older release keeps no editions, and is taken to know none.
-    pub(crate) fn hear(&mut self, name: &str, known: Option<Edition>, now: Edition) {
-        let is_first = !self.heard.contains_key(name);
+    pub(crate) fn record(
+        &mut self,
+        name: &str,
+        known: Option<DataGeneration>,
+        current: DataGeneration,
+    ) {
+        let is_first = !self.reported.contains_key(name);
         // Linked nodes have been told of the editions that this start has written; a node that
         // hears of this start for the first time knows earlier ones only.
-        let latest = if is_first { self.found } else { now };
+        let latest = if is_first { self.at_startup } else { current };
         let known = known.unwrap_or(latest);
         if known > latest {
             self.later = self.later.max(Some(known));
         }
         if is_first {
-            let in_touch = known.0 + UNHEARD >= self.found.0;
-            self.heard.insert(name.to_owned(), in_touch);
+            let in_contact = known.0 + UNREPORTED_MAX >= self.at_startup.0;
+            self.reported.insert(name.to_owned(), in_contact);
         }
     }
 
     /// The edition that was on the disk at the start.
-    pub(crate) fn found(&self) -> Edition {
-        self.found
+    pub(crate) fn at_startup(&self) -> DataGeneration {
+        self.at_startup
     }
 
     /// Whether a node has said anything since this one's start.
-    pub(crate) fn has_heard(&self, name: &str) -> bool {
-        self.heard.contains_key(name)
+    pub(crate) fn has_reported(&self, name: &str) -> bool {
+        self.reported.contains_key(name)
     }
 
     /// The latest edition that somebody knows, if this node's data is older.
-    pub(crate) fn later(&self) -> Option<Edition> {
+    pub(crate) fn later(&self) -> Option<DataGeneration> {
         self.later
     }
 
     /// `patience` is what those that are missing get once a majority has been heard.
-    pub(crate) fn judge(&mut self, now: Instant, patience: Duration) -> Verdict {
+    pub(crate) fn evaluate(&mut self, now: Instant, timeout: Duration) -> RollbackVerdict {
         if self.later.is_some() && !planted!(OlderCopyTrusted) {
-            return Verdict::Older;
+            return RollbackVerdict::RolledBack;
         }
-        if self.others.keys().all(|name| self.has_heard(name)) {
-            return Verdict::Newest;
+        if self.others.keys().all(|name| self.has_reported(name)) {
+            return RollbackVerdict::Current;
         }
-        if self.heard.is_empty() {
-            return Verdict::Open(None);
+        if self.reported.is_empty() {
+            return RollbackVerdict::Undecided(None);
         }
         let first = *self.first.get_or_insert(now);
         let until = if !self.is_majority() {
-            first + patience * FOR_MAJORITY
+            first + timeout * NO_MAJORITY_FACTOR
         } else {
             let majority = *self.majority.get_or_insert(now);
-            let in_touch = self.heard.values().any(|in_touch| *in_touch);
-            majority + if in_touch { MOMENT } else { patience }
+            let in_contact = self.reported.values().any(|in_contact| *in_contact);
+            majority
+                + if in_contact {
+                    LINK_GRACE_PERIOD
+                } else {
+                    timeout
+                }
         };
         if now >= until {
-            Verdict::Newest
+            RollbackVerdict::Current
         } else {
-            Verdict::Open(Some(until))
+            RollbackVerdict::Undecided(Some(until))
         }
     }
 
@@ -154,9 +168,9 @@ impl Witnesses {
     /// votes.
     fn is_majority(&self) -> bool {
         let voters = || self.others.iter().filter(|(_, votes)| **votes);
-        let heard = voters().filter(|(name, _)| self.has_heard(name)).count();
+        let reported = voters().filter(|(name, _)| self.has_reported(name)).count();
         let (here, all) = (usize::from(self.votes), voters().count());
-        all == 0 || heard + here > (all + here) / 2
+        all == 0 || reported + here > (all + here) / 2
     }
 }
 
@@ -164,87 +178,109 @@ impl Witnesses {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(3);
+    const TIMEOUT: Duration = Duration::from_secs(3);
 
-    fn edition(start: u64, count: u64) -> Edition {
-        Edition(Edition::before(Incarnation(start)).0 + count)
+    fn generation(incarnation: u64, count: u64) -> DataGeneration {
+        DataGeneration(DataGeneration::before(Incarnation(incarnation)).0 + count)
     }
 
     /// Of node "a", which votes as these do.
-    fn witnesses(found: Edition, others: &[&str]) -> Witnesses {
+    fn reports(at_startup: DataGeneration, others: &[&str]) -> PeerReports {
         let all = others.iter().chain(&["a"]);
-        Witnesses::new(found, "a", all.map(|name| ((*name).into(), true)).collect())
+        PeerReports::new(
+            at_startup,
+            "a",
+            all.map(|name| ((*name).into(), true)).collect(),
+        )
     }
 
     #[test]
-    fn a_node_on_its_own_has_nobody_to_ask() {
-        let mut alone = witnesses(edition(4, 9), &[]);
-        assert_eq!(alone.judge(Instant::now(), PATIENCE), Verdict::Newest);
+    fn single_node_needs_no_reports() {
+        let mut alone = reports(generation(4, 9), &[]);
+        assert_eq!(
+            alone.evaluate(Instant::now(), TIMEOUT),
+            RollbackVerdict::Current
+        );
     }
 
     #[test]
-    fn whoever_knows_a_later_edition_is_believed() {
-        let (found, now) = (edition(4, 9), Instant::now());
-        for later in [edition(4, 10), edition(5, 1)] {
-            let mut three = witnesses(found, &["b", "c"]);
-            three.hear("b", Some(later), found);
-            assert_eq!(three.judge(now, PATIENCE), Verdict::Older);
-            three.hear("c", Some(found), found);
-            assert_eq!(three.judge(now, PATIENCE), Verdict::Older);
+    fn newer_generation_from_any_peer_detects_rollback() {
+        let (at_startup, now) = (generation(4, 9), Instant::now());
+        for later in [generation(4, 10), generation(5, 1)] {
+            let mut three = reports(at_startup, &["b", "c"]);
+            three.record("b", Some(later), at_startup);
+            assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
+            three.record("c", Some(at_startup), at_startup);
+            assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
             assert_eq!(three.later(), Some(later));
         }
         // A node that is new here, or has replaced another one, is none of those that must have
         // been heard, and is believed all the same.
-        let mut three = witnesses(found, &["b", "c"]);
-        three.hear("d", Some(edition(4, 10)), found);
-        assert_eq!(three.judge(now, PATIENCE), Verdict::Older);
+        let mut three = reports(at_startup, &["b", "c"]);
+        three.record("d", Some(generation(4, 10)), at_startup);
+        assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
     }
 
     #[test]
-    fn all_need_no_time() {
-        let (found, now) = (edition(4, 9), Instant::now());
-        for known in [found, edition(3, 2), Edition::default()] {
-            let mut three = witnesses(found, &["b", "c"]);
+    fn reports_from_all_peers_decide_immediately() {
+        let (at_startup, now) = (generation(4, 9), Instant::now());
+        for known in [at_startup, generation(3, 2), DataGeneration::default()] {
+            let mut three = reports(at_startup, &["b", "c"]);
             for name in ["b", "c"] {
-                three.hear(name, Some(known), found);
+                three.record(name, Some(known), at_startup);
             }
-            assert_eq!(three.judge(now, PATIENCE), Verdict::Newest);
+            assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::Current);
         }
     }
 
     #[test]
-    fn a_majority_is_enough_if_one_of_it_was_in_touch_until_the_end() {
-        let (found, now) = (edition(4, 9), Instant::now());
-        let soon = now + MOMENT;
-        let mut three = witnesses(found, &["b", "c"]);
-        assert_eq!(three.judge(now, PATIENCE), Verdict::Open(None));
-        three.hear("b", Some(edition(4, 7)), found);
-        assert_eq!(three.judge(now, PATIENCE), Verdict::Open(Some(soon)));
-        assert_eq!(three.judge(soon, PATIENCE), Verdict::Newest);
-        let mut five = witnesses(found, &["b", "c", "d", "e"]);
-        five.hear("b", Some(found), found);
-        let late = now + PATIENCE * FOR_MAJORITY;
-        assert_eq!(five.judge(now, PATIENCE), Verdict::Open(Some(late)));
-        five.hear("c", Some(edition(2, 7)), found);
-        assert_eq!(five.judge(now, PATIENCE), Verdict::Open(Some(soon)));
-        assert_eq!(five.judge(soon, PATIENCE), Verdict::Newest);
+    fn majority_with_recently_connected_peer_needs_only_grace_period() {
+        let (at_startup, now) = (generation(4, 9), Instant::now());
+        let soon = now + LINK_GRACE_PERIOD;
+        let mut three = reports(at_startup, &["b", "c"]);
+        assert_eq!(
+            three.evaluate(now, TIMEOUT),
+            RollbackVerdict::Undecided(None)
+        );
+        three.record("b", Some(generation(4, 7)), at_startup);
+        assert_eq!(
+            three.evaluate(now, TIMEOUT),
+            RollbackVerdict::Undecided(Some(soon))
+        );
+        assert_eq!(three.evaluate(soon, TIMEOUT), RollbackVerdict::Current);
+        let mut five = reports(at_startup, &["b", "c", "d", "e"]);
+        five.record("b", Some(at_startup), at_startup);
+        let late = now + TIMEOUT * NO_MAJORITY_FACTOR;
+        assert_eq!(
+            five.evaluate(now, TIMEOUT),
+            RollbackVerdict::Undecided(Some(late))
+        );
+        five.record("c", Some(generation(2, 7)), at_startup);
+        assert_eq!(
+            five.evaluate(now, TIMEOUT),
+            RollbackVerdict::Undecided(Some(soon))
+        );
+        assert_eq!(five.evaluate(soon, TIMEOUT), RollbackVerdict::Current);
     }
 
     #[test]
-    fn who_may_know_more_is_waited_for() {
-        let (found, now) = (edition(4, 9), Instant::now());
-        let mut three = witnesses(found, &["b", "c"]);
+    fn majority_without_recent_contact_waits_for_timeout() {
+        let (at_startup, now) = (generation(4, 9), Instant::now());
+        let mut three = reports(at_startup, &["b", "c"]);
         // It was away when this node wrote last.
-        three.hear("b", Some(edition(4, 2)), found);
-        let until = now + PATIENCE;
-        assert_eq!(three.judge(now, PATIENCE), Verdict::Open(Some(until)));
-        assert_eq!(three.judge(until, PATIENCE), Verdict::Newest);
+        three.record("b", Some(generation(4, 2)), at_startup);
+        let until = now + TIMEOUT;
+        assert_eq!(
+            three.evaluate(now, TIMEOUT),
+            RollbackVerdict::Undecided(Some(until))
+        );
+        assert_eq!(three.evaluate(until, TIMEOUT), RollbackVerdict::Current);
     }
 
     /// Only voters make a majority: a cluster of seven goes on with three of five.
     #[test]
-    fn who_does_not_vote_need_not_be_there() {
-        let (found, now) = (edition(4, 9), Instant::now());
+    fn learners_do_not_count_towards_majority() {
+        let (at_startup, now) = (generation(4, 9), Instant::now());
         let votes = [
             ("a", true),
             ("b", true),
@@ -255,78 +291,97 @@ mod tests {
         let learns = [("f", false), ("g", false)];
         let all = votes.iter().chain(&learns);
         let all: BTreeMap<_, _> = all.map(|(name, votes)| ((*name).into(), *votes)).collect();
-        for (me, heard) in [("a", &["b", "c"][..]), ("f", &["a", "b", "c"][..])] {
-            let mut seven = Witnesses::new(found, me, all.clone());
-            for name in heard {
-                let late = now + PATIENCE * FOR_MAJORITY;
-                seven.hear("g", Some(found), found);
-                assert_eq!(seven.judge(now, PATIENCE), Verdict::Open(Some(late)));
-                seven.hear(name, Some(found), found);
+        for (me, reported) in [("a", &["b", "c"][..]), ("f", &["a", "b", "c"][..])] {
+            let mut seven = PeerReports::new(at_startup, me, all.clone());
+            for name in reported {
+                let late = now + TIMEOUT * NO_MAJORITY_FACTOR;
+                seven.record("g", Some(at_startup), at_startup);
+                assert_eq!(
+                    seven.evaluate(now, TIMEOUT),
+                    RollbackVerdict::Undecided(Some(late))
+                );
+                seven.record(name, Some(at_startup), at_startup);
             }
             assert_eq!(
-                seven.judge(now + MOMENT, PATIENCE),
-                Verdict::Open(Some(now + MOMENT * 2))
+                seven.evaluate(now + LINK_GRACE_PERIOD, TIMEOUT),
+                RollbackVerdict::Undecided(Some(now + LINK_GRACE_PERIOD * 2))
             );
-            assert_eq!(seven.judge(now + MOMENT * 2, PATIENCE), Verdict::Newest);
+            assert_eq!(
+                seven.evaluate(now + LINK_GRACE_PERIOD * 2, TIMEOUT),
+                RollbackVerdict::Current
+            );
         }
     }
 
     /// A node that was away meanwhile knows only members that are there no more.
     #[test]
-    fn members_that_were_replaced_are_not_waited_for_for_ever() {
-        let (found, now) = (edition(4, 9), Instant::now());
-        let mut three = witnesses(found, &["b", "c"]);
+    fn wait_for_replaced_members_times_out() {
+        let (at_startup, now) = (generation(4, 9), Instant::now());
+        let mut three = reports(at_startup, &["b", "c"]);
         for name in ["d", "e"] {
-            three.hear(name, Some(Edition::default()), found);
+            three.record(name, Some(DataGeneration::default()), at_startup);
         }
-        let late = now + PATIENCE * FOR_MAJORITY;
-        assert_eq!(three.judge(now, PATIENCE), Verdict::Open(Some(late)));
-        assert_eq!(three.judge(late, PATIENCE), Verdict::Newest);
+        let late = now + TIMEOUT * NO_MAJORITY_FACTOR;
+        assert_eq!(
+            three.evaluate(now, TIMEOUT),
+            RollbackVerdict::Undecided(Some(late))
+        );
+        assert_eq!(three.evaluate(late, TIMEOUT), RollbackVerdict::Current);
     }
 
     /// Its configuration may name nodes that are yet to come.
     #[test]
-    fn a_new_node_needs_one_other() {
+    fn new_node_needs_one_report() {
         let now = Instant::now();
         let names = ["a", "b", "c", "d", "e"];
         let names = names.map(|name| (name.to_owned(), false)).into();
-        let mut new = Witnesses::new(Edition::default(), "e", names);
-        assert_eq!(new.judge(now, PATIENCE), Verdict::Open(None));
-        new.hear("a", Some(Edition::default()), Edition::default());
-        assert_eq!(new.judge(now, PATIENCE), Verdict::Open(Some(now + MOMENT)));
-        assert_eq!(new.judge(now + MOMENT, PATIENCE), Verdict::Newest);
+        let mut new = PeerReports::new(DataGeneration::default(), "e", names);
+        assert_eq!(new.evaluate(now, TIMEOUT), RollbackVerdict::Undecided(None));
+        new.record(
+            "a",
+            Some(DataGeneration::default()),
+            DataGeneration::default(),
+        );
+        assert_eq!(
+            new.evaluate(now, TIMEOUT),
+            RollbackVerdict::Undecided(Some(now + LINK_GRACE_PERIOD))
+        );
+        assert_eq!(
+            new.evaluate(now + LINK_GRACE_PERIOD, TIMEOUT),
+            RollbackVerdict::Current
+        );
     }
 
     #[test]
-    fn what_this_start_has_written_is_no_news() {
-        let (found, now) = (edition(4, 9), Instant::now());
-        let mut three = witnesses(found, &["b", "c"]);
-        three.hear("b", Some(found), found);
+    fn current_incarnation_generation_is_not_rollback() {
+        let (at_startup, now) = (generation(4, 9), Instant::now());
+        let mut three = reports(at_startup, &["b", "c"]);
+        three.record("b", Some(at_startup), at_startup);
         // A link that comes up again.
-        three.hear("b", Some(edition(5, 3)), edition(5, 4));
+        three.record("b", Some(generation(5, 3)), generation(5, 4));
         assert_eq!(
-            three.judge(now, PATIENCE),
-            Verdict::Open(Some(now + MOMENT))
+            three.evaluate(now, TIMEOUT),
+            RollbackVerdict::Undecided(Some(now + LINK_GRACE_PERIOD))
         );
         // A node that was away all the time cannot know of this start: there was another one after
         // that which the disk shows.
-        three.hear("c", Some(edition(4, 10)), edition(5, 4));
-        assert_eq!(three.judge(now, PATIENCE), Verdict::Older);
+        three.record("c", Some(generation(4, 10)), generation(5, 4));
+        assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
         // A process that goes on from what its memory was, as a virtual machine's that was put
         // back.
-        let mut resumed = witnesses(found, &["b"]);
-        resumed.hear("b", Some(found), found);
-        resumed.hear("b", Some(edition(5, 8)), edition(5, 4));
-        assert_eq!(resumed.judge(now, PATIENCE), Verdict::Older);
+        let mut resumed = reports(at_startup, &["b"]);
+        resumed.record("b", Some(at_startup), at_startup);
+        resumed.record("b", Some(generation(5, 8)), generation(5, 4));
+        assert_eq!(resumed.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
     }
 
     #[test]
-    fn an_older_release_knows_no_editions() {
-        let (found, now) = (edition(4, 9), Instant::now());
-        let mut three = witnesses(found, &["b", "c"]);
+    fn peers_on_older_release_report_no_rollback() {
+        let (at_startup, now) = (generation(4, 9), Instant::now());
+        let mut three = reports(at_startup, &["b", "c"]);
         for name in ["b", "c"] {
-            three.hear(name, None, found);
+            three.record(name, None, at_startup);
         }
-        assert_eq!(three.judge(now, PATIENCE), Verdict::Newest);
+        assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::Current);
     }
 }

@@ -20,13 +20,13 @@ use openraft::entry::RaftEntry;
 use openraft::storage::RaftLogStorage;
 use tokio::sync::oneshot;
 use warren_model::{NodeId, ShardId};
-use warren_storage::{LogEntry, LogStore, Place, StorageError};
+use warren_storage::{LogEntry, LogStore, StorageError, StorageLocation};
 
-use crate::editions::floors::Reach;
+use crate::editions::floors::RaftPosition;
 use crate::entry::{LogIdRecord, Malformed, decode_entry, decode_log_id, encode_entry};
-use crate::following::Following;
+use crate::following::HeartbeatAcker;
 use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Membership};
-use records::{BASE, CLEARED, HAD, PURGED, VOTE};
+use records::{BASE, CLEARED, LAST_CLEARED, PURGED, VOTE};
 
 /// The metadata group's number in the log store. A shard's is one more than its own.
 pub(crate) const METADATA: u64 = 0;
@@ -37,9 +37,9 @@ pub(crate) const METADATA: u64 = 0;
 /// Nobody asks about entries that others send, those that this node once proposed among them: of
 /// five voters two may have such an entry while another leader's takes its place here, and if one
 /// of them leads next, it is committed and comes back.
-pub(crate) trait Gate: Send + Sync + 'static {
+pub(crate) trait AppendGate: Send + Sync + 'static {
     /// False: what this node proposes in this term is stored without its payload from now on.
-    fn lets_in(&self, term: u64) -> bool;
+    fn allows_term(&self, term: u64) -> bool;
 }
 
 /// The number of a shard's log.
@@ -53,46 +53,46 @@ pub(crate) fn has_entries(store: &dyn LogStore, shard: ShardId) -> Result<bool, 
 }
 
 /// Whether a shard's log was about to be removed, and its state before it, when the node stopped.
-pub(crate) fn is_going(store: &dyn LogStore, shard: ShardId) -> Result<bool, StorageError> {
+pub(crate) fn is_being_cleared(store: &dyn LogStore, shard: ShardId) -> Result<bool, StorageError> {
     let through = store.get_record(group_of(shard), CLEARED)?;
     Ok(through.is_some_and(|through| !through.is_empty()))
 }
 
 /// A group's log.
 #[derive(Clone)]
-pub(crate) struct Log {
+pub(crate) struct RaftLog {
     store: Arc<dyn LogStore>,
     group: u64,
     /// See the module.
     base: u64,
     /// Bytes of entries that are read, and so sent, at once.
     read_bytes_max: usize,
-    gate: Option<Arc<dyn Gate>>,
-    following: Arc<Following>,
+    gate: Option<Arc<dyn AppendGate>>,
+    acker: Arc<HeartbeatAcker>,
     /// The store's entries up to this index are known to be durable.
     synced: Arc<AtomicU64>,
 }
 
-impl Log {
+impl RaftLog {
     /// The metadata group's.
-    pub(crate) fn new(store: Arc<dyn LogStore>, following: Arc<Following>) -> Self {
+    pub(crate) fn new(store: Arc<dyn LogStore>, acker: Arc<HeartbeatAcker>) -> Self {
         Self {
             store,
             group: METADATA,
             base: 0,
             read_bytes_max: 4 << 20,
             gate: None,
-            following,
+            acker,
             synced: Arc::default(),
         }
     }
 
     /// A shard's. Large entries are read and sent one by one, so that none is copied into a batch.
-    pub(crate) async fn of_shard(
+    pub(crate) async fn open_shard(
         store: Arc<dyn LogStore>,
         shard: ShardId,
-        gate: Arc<dyn Gate>,
-        following: Arc<Following>,
+        gate: Arc<dyn AppendGate>,
+        acker: Arc<HeartbeatAcker>,
     ) -> io::Result<Self> {
         let mut log = Self {
             store,
@@ -100,7 +100,7 @@ impl Log {
             base: 0,
             read_bytes_max: 256 << 10,
             gate: Some(gate),
-            following,
+            acker,
             synced: Arc::default(),
         };
         if let Some(through) = log.number(CLEARED)? {
@@ -111,25 +111,25 @@ impl Log {
     }
 
     /// Any group's, whether that runs or not. Nothing must be written through it.
-    pub(crate) fn to_look_at(
+    pub(crate) fn open_read_only(
         store: Arc<dyn LogStore>,
         group: u64,
-        following: Arc<Following>,
+        acker: Arc<HeartbeatAcker>,
     ) -> io::Result<Self> {
-        let mut log = Self::new(store, following);
+        let mut log = Self::new(store, acker);
         log.group = group;
         log.base = log.number(BASE)?.unwrap_or(0);
         Ok(log)
     }
 
     /// How far vote and entries go. Entries that are being cleared away do not count.
-    pub(crate) fn reach(&self) -> io::Result<Reach> {
+    pub(crate) fn position(&self) -> io::Result<RaftPosition> {
         let vote = self.vote()?.map(|vote| vote.leader_id);
         let last = match self.number(CLEARED)? {
             Some(_) => None,
             None => self.last(self.purged()?)?,
         };
-        Ok(Reach {
+        Ok(RaftPosition {
             vote: vote.map_or((0, NodeId(0)), |vote| (vote.term, vote.node_id)),
             last: last.map(Into::into),
         })
@@ -164,12 +164,15 @@ impl Log {
     }
 
     /// Writes the entry that a group begins with. It is the same on all founders, so that it matches whoever is elected.
-    pub(crate) async fn found(&self, membership: Membership) -> io::Result<()> {
-        let nobody = LeaderId {
+    pub(crate) async fn bootstrap(&self, membership: Membership) -> io::Result<()> {
+        let no_leader = LeaderId {
             term: 0,
             node_id: NodeId(0),
         };
-        let entry = Entry::new(LogId::new(nobody, 0), EntryPayload::Membership(membership));
+        let entry = Entry::new(
+            LogId::new(no_leader, 0),
+            EntryPayload::Membership(membership),
+        );
         let stored = LogEntry {
             index: self.base + 1,
             bytes: encode_entry(&entry).map_err(Malformed::io)?,
@@ -179,11 +182,12 @@ impl Log {
     }
 
     /// Writes down that all entries go, to be followed by [`Self::finish_clearing`] up to the index that this returns, if need be after a restart. The vote stays, and
-    /// so does how far they went ([`Self::had`]): what was promised once is promised for ever.
+    /// so does how far they went ([`Self::last_cleared`]): what was promised once is promised for ever.
     pub(crate) async fn begin_clearing(&self) -> io::Result<u64> {
         let last = self.clone().get_log_state().await?.last_log_id;
-        if let Some(had) = last.max(self.had()?) {
-            self.put(HAD, &LogIdRecord::from(had)).await?;
+        if let Some(last_cleared) = last.max(self.last_cleared()?) {
+            self.put(LAST_CLEARED, &LogIdRecord::from(last_cleared))
+                .await?;
         }
         let last = self
             .store
@@ -211,8 +215,8 @@ impl Log {
             return Ok(None);
         };
         let malformed = |error: Malformed| StorageError::Corrupt {
-            what: error.to_string(),
-            place: Place::LogEntry {
+            detail: error.to_string(),
+            location: StorageLocation::LogEntry {
                 group: self.group,
                 index: at,
             },
@@ -241,10 +245,10 @@ impl Log {
     }
 
     /// Runs a writing call and waits until it is durable.
-    async fn durable(&self, call: impl FnOnce(warren_storage::Done)) -> io::Result<()> {
-        let (done, answer) = oneshot::channel();
+    async fn durable(&self, call: impl FnOnce(warren_storage::WriteCallback)) -> io::Result<()> {
+        let (done, receiver) = oneshot::channel();
         call(Box::new(move |result| drop(done.send(result))));
-        match answer.await {
+        match receiver.await {
             Ok(result) => result.map_err(io::Error::other),
             Err(_) => Err(io::Error::other(StorageError::Closed)),
         }

@@ -5,8 +5,8 @@ use std::io;
 use bytes::Bytes;
 use rkyv::rancor;
 
-use super::Log;
-use crate::entry::{LogIdRecord, Malformed, VERSION, VoteRecord, versioned};
+use super::RaftLog;
+use crate::entry::{LogIdRecord, Malformed, VERSION, VoteRecord, strip_version};
 use crate::raft::{LogId, Vote};
 
 pub(super) const VOTE: &str = "vote";
@@ -15,9 +15,9 @@ pub(super) const BASE: &str = "base";
 /// There, and not empty: the log is being cleared, up to this index of the store.
 pub(super) const CLEARED: &str = "cleared";
 /// The id of the last entry that was ever cleared away.
-pub(super) const HAD: &str = "had";
+pub(super) const LAST_CLEARED: &str = "had";
 
-impl Log {
+impl RaftLog {
     /// A record that is a number; an empty one counts as none.
     pub(super) fn number(&self, name: &'static str) -> io::Result<Option<u64>> {
         let stored = self.record(name)?;
@@ -55,8 +55,8 @@ impl Log {
 
     /// The id of the last entry that was here when the log was cleared. Others have counted it as stored here, and may have committed it by that: a candidate that
     /// lacks it must not lead, whatever is here now.
-    pub(crate) fn had(&self) -> io::Result<Option<LogId>> {
-        self.log_id(HAD)
+    pub(crate) fn last_cleared(&self) -> io::Result<Option<LogId>> {
+        self.log_id(LAST_CLEARED)
     }
 
     pub(super) fn vote(&self) -> io::Result<Option<Vote>> {
@@ -67,12 +67,16 @@ impl Log {
         Ok(self.get::<LogIdRecord>(name)?.map(Into::into))
     }
 
-    fn get<R: Archived>(&self, name: &'static str) -> io::Result<Option<R>> {
+    fn get<R: VersionedRecord>(&self, name: &'static str) -> io::Result<Option<R>> {
         let record = self.record(name)?.map(|stored| R::from_bytes(&stored));
         record.transpose().map_err(Malformed::io)
     }
 
-    pub(super) async fn put(&self, name: &'static str, record: &impl Archived) -> io::Result<()> {
+    pub(super) async fn put(
+        &self,
+        name: &'static str,
+        record: &impl VersionedRecord,
+    ) -> io::Result<()> {
         let value = record.bytes().map_err(Malformed::io)?;
         self.durable(|done| self.store.put_record(self.group, name, value, done))
             .await
@@ -80,12 +84,12 @@ impl Log {
 }
 
 /// A small record with its version.
-pub(super) trait Archived: Sized {
+pub(super) trait VersionedRecord: Sized {
     fn bytes(&self) -> Result<Bytes, Malformed>;
     fn from_bytes(stored: &[u8]) -> Result<Self, Malformed>;
 }
 
-impl Archived for VoteRecord {
+impl VersionedRecord for VoteRecord {
     fn bytes(&self) -> Result<Bytes, Malformed> {
         let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, vec![VERSION])
             .map_err(|e| Malformed::new("vote", e))?;
@@ -93,12 +97,12 @@ impl Archived for VoteRecord {
     }
 
     fn from_bytes(stored: &[u8]) -> Result<Self, Malformed> {
-        rkyv::from_bytes::<Self, rancor::Error>(versioned(stored, "vote")?)
+        rkyv::from_bytes::<Self, rancor::Error>(strip_version(stored, "vote")?)
             .map_err(|e| Malformed::new("vote", e))
     }
 }
 
-impl Archived for LogIdRecord {
+impl VersionedRecord for LogIdRecord {
     fn bytes(&self) -> Result<Bytes, Malformed> {
         let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, vec![VERSION])
             .map_err(|e| Malformed::new("log id", e))?;
@@ -106,7 +110,7 @@ impl Archived for LogIdRecord {
     }
 
     fn from_bytes(stored: &[u8]) -> Result<Self, Malformed> {
-        rkyv::from_bytes::<Self, rancor::Error>(versioned(stored, "log id")?)
+        rkyv::from_bytes::<Self, rancor::Error>(strip_version(stored, "log id")?)
             .map_err(|e| Malformed::new("log id", e))
     }
 }

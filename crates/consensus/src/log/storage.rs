@@ -10,17 +10,17 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::time::Instant;
 use warren_model::planted;
-use warren_storage::{LogEntry, Place, StorageError};
+use warren_storage::{LogEntry, StorageError, StorageLocation};
 
-use super::Log;
-use super::records::{Archived as _, PURGED, VOTE};
+use super::RaftLog;
+use super::records::{PURGED, VOTE, VersionedRecord as _};
 use crate::entry::{LogIdRecord, Malformed, VoteRecord, decode_entry, encode_entry};
-use crate::raft::{Entry, EntryPayload, LogId, Types, Vote};
+use crate::raft::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 
 /// Bytes of entries that are read at once to be applied.
 const APPLY_BYTES_MAX: usize = 4 << 20;
 
-impl Log {
+impl RaftLog {
     fn read(&self, from: u64, until: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (first, end) = (self.base + from + 1, (self.base + 1).saturating_add(until));
         let stored = self
@@ -44,8 +44,8 @@ impl Log {
             return Ok(entries);
         }
         Err(io::Error::other(StorageError::Corrupt {
-            what: "the entry is missing, though it was committed".to_owned(),
-            place: Place::LogEntry {
+            detail: "the entry is missing, though it was committed".to_owned(),
+            location: StorageLocation::LogEntry {
                 group: self.group,
                 index: self.base + from + 1,
             },
@@ -53,10 +53,10 @@ impl Log {
     }
 
     /// An entry as it is stored; without its payload if it is new and the gate says so.
-    fn stored(&self, mut entry: Entry) -> Result<LogEntry, Malformed> {
+    fn encode_for_storage(&self, mut entry: Entry) -> Result<LogEntry, Malformed> {
         if let (EntryPayload::Normal(payload), Some(gate)) = (&entry.payload, &self.gate)
             && (payload.is_new() || planted!(GateOnSentEntries))
-            && !gate.lets_in(entry.log_id.committed_leader_id().term)
+            && !gate.allows_term(entry.log_id.committed_leader_id().term)
         {
             entry.payload = EntryPayload::Blank;
         }
@@ -82,7 +82,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (from, until)
 }
 
-impl RaftLogReader<Types> for Log {
+impl RaftLogReader<TypeConfig> for RaftLog {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -116,7 +116,7 @@ impl RaftLogReader<Types> for Log {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (log, (from, until)) = (self.clone(), bounds(&range));
-        let pieces = futures::stream::unfold(Some(from), move |from| {
+        let chunks = futures::stream::unfold(Some(from), move |from| {
             let log = log.clone();
             async move {
                 let from = from.filter(|from| *from < until)?;
@@ -126,7 +126,7 @@ impl RaftLogReader<Types> for Log {
                 Some((read, next))
             }
         });
-        pieces.flat_map(|read| {
+        chunks.flat_map(|read| {
             futures::stream::iter(match read {
                 Ok(entries) => entries.into_iter().map(Ok).collect::<Vec<_>>(),
                 Err(error) => vec![Err(error)],
@@ -139,10 +139,10 @@ impl RaftLogReader<Types> for Log {
     }
 }
 
-impl RaftLogStorage<Types> for Log {
+impl RaftLogStorage<TypeConfig> for RaftLog {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let purged = self.purged()?;
         let bounds = self.store.bounds(self.group).map_err(io::Error::other)?;
         let stored_at = |id: LogId| self.base + id.index + 1;
@@ -164,23 +164,27 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.following.turn(vote.leader_id).await;
+        self.acker.before_vote(vote.leader_id).await;
         let began = Instant::now();
         if !planted!(VoteNotPersisted) {
             self.put(VOTE, &VoteRecord::from(*vote)).await?;
         }
-        self.following.voted(vote, began.elapsed());
+        self.acker.after_vote(vote, began.elapsed());
         Ok(())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: IOFlushed<TypeConfig>,
+    ) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<LogEntry> = entries
             .into_iter()
-            .map(|entry| self.stored(entry))
+            .map(|entry| self.encode_for_storage(entry))
             .collect::<Result<_, Malformed>>()
             .map_err(Malformed::io)?;
         if planted!(ConfirmBeforeSync) {

@@ -13,10 +13,10 @@ use super::*;
 use crate::raft::{Member, Payload, Vote};
 
 /// Lets terms in that are above its number.
-struct Above(AtomicU64);
+struct TermsAbove(AtomicU64);
 
-impl Gate for Above {
-    fn lets_in(&self, term: u64) -> bool {
+impl AppendGate for TermsAbove {
+    fn allows_term(&self, term: u64) -> bool {
         term > self.0.load(Ordering::Relaxed)
     }
 }
@@ -30,20 +30,20 @@ fn entry(term: u64, index: u64, payload: &'static str) -> Entry {
     Entry::new(LogId::new(leader, index), payload)
 }
 
-async fn open(disk: &Disk, gate: u64) -> Log {
-    let gate = Arc::new(Above(AtomicU64::new(gate)));
-    let following = Arc::new(Following::new(Duration::ZERO));
-    Log::of_shard(disk.open().log(), ShardId(4), gate, following)
+async fn open(disk: &Disk, gate: u64) -> RaftLog {
+    let gate = Arc::new(TermsAbove(AtomicU64::new(gate)));
+    let acker = Arc::new(HeartbeatAcker::new(Duration::ZERO));
+    RaftLog::open_shard(disk.open().log(), ShardId(4), gate, acker)
         .await
         .unwrap()
 }
 
-async fn append(log: &mut Log, entries: Vec<Entry>) {
+async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
     log.append(entries, IOFlushed::noop()).await.unwrap();
 }
 
 #[tokio::test]
-async fn what_the_gate_refuses_keeps_its_place_without_its_payload() {
+async fn gated_entry_keeps_index_and_loses_payload() {
     let disk = Disk::new();
     let mut log = open(&disk, 3).await;
     append(&mut log, vec![entry(3, 0, "old"), entry(4, 1, "new")]).await;
@@ -56,7 +56,7 @@ async fn what_the_gate_refuses_keeps_its_place_without_its_payload() {
 }
 
 #[tokio::test]
-async fn what_others_send_is_stored_whole_whatever_the_gate_says() {
+async fn received_entry_bypasses_gate() {
     let disk = Disk::new();
     let mut log = open(&disk, 3).await;
     let sent = encode_entry(&entry(3, 0, "old")).unwrap();
@@ -66,12 +66,12 @@ async fn what_others_send_is_stored_whole_whatever_the_gate_says() {
 
 /// openraft's own check is only there in debug builds.
 #[tokio::test]
-async fn committed_entries_that_are_missing_are_an_error_that_names_the_first() {
+async fn missing_committed_entry_is_reported_with_its_index() {
     let disk = Disk::new();
     let mut log = open(&disk, 0).await;
     append(&mut log, (0..10).map(|n| entry(1, n, "a")).collect()).await;
     log.purge(entry(1, 3, "").log_id).await.unwrap();
-    for (range, come, missing) in [
+    for (range, expected_count, missing) in [
         (4..10, 6, None),
         (4..4, 0, None),
         (7..12, 3, Some("entry 11 ")),
@@ -82,26 +82,26 @@ async fn committed_entries_that_are_missing_are_an_error_that_names_the_first() 
         let mut read: Vec<_> = stream.collect().await;
         let last = read.pop_if(|last| last.is_err());
         assert!(read.iter().all(Result::is_ok));
-        assert_eq!(read.len(), come, "{range:?}");
+        assert_eq!(read.len(), expected_count, "{range:?}");
         let error = last.map(|last| last.unwrap_err().to_string());
         let names = |missing| error.as_ref().is_some_and(|error| error.contains(missing));
         assert!(missing.map_or(error.is_none(), names), "{error:?}");
     }
 }
 
-async fn clear(log: &Log) {
+async fn clear(log: &RaftLog) {
     let through = log.begin_clearing().await.unwrap();
     log.finish_clearing(through).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_cleared_log_begins_anew_and_remembers_its_vote() {
+async fn cleared_log_restarts_and_keeps_vote() {
     let disk = Disk::new();
     let mut log = open(&disk, 0).await;
     assert!(log.is_pristine().unwrap());
     let members: BTreeMap<_, _> = [(NodeId(1), Member::default())].into();
     let membership = Membership::new(vec![[NodeId(1)].into()], members).unwrap();
-    log.found(membership).await.unwrap();
+    log.bootstrap(membership).await.unwrap();
     assert!(!log.is_pristine().unwrap());
     append(&mut log, (1..10).map(|n| entry(1, n, "a")).collect()).await;
     log.purge(entry(1, 4, "").log_id).await.unwrap();
@@ -110,8 +110,8 @@ async fn a_cleared_log_begins_anew_and_remembers_its_vote() {
     for round in 0..2 {
         clear(&log).await;
         let mut again = open(&disk, 0).await;
-        let had = [entry(1, 9, ""), entry(3, 2, "")][round].log_id;
-        assert_eq!(again.had().unwrap(), Some(had));
+        let last_cleared = [entry(1, 9, ""), entry(3, 2, "")][round].log_id;
+        assert_eq!(again.last_cleared().unwrap(), Some(last_cleared));
         assert_eq!(again.read_vote().await.unwrap(), Some(vote));
         assert!(!again.is_pristine().unwrap());
         let state = again.get_log_state().await.unwrap();
@@ -137,7 +137,7 @@ async fn a_cleared_log_begins_anew_and_remembers_its_vote() {
 /// The log is whole or empty when opened again, however much of a clearing had become durable
 /// when the power went.
 #[tokio::test]
-async fn a_clearing_that_was_cut_short_is_finished() {
+async fn interrupted_clearing_is_atomic() {
     let mut seed = 1u64;
     let mut outcomes = [0; 2];
     for _ in 0..64 {

@@ -15,13 +15,13 @@ pub(super) struct Ballot {
 impl Ballot {
     /// Whether a candidate may be given the vote in its term. `known` is the vote that openraft has: what came before this process is there, and what was learnt from
     /// leaders. A candidate of the same term (`stands`) may give itself up for another, which ends a tie at once.
-    pub(super) fn may_give(
+    pub(super) fn try_grant(
         &mut self,
         (term, to): (u64, NodeId),
         known: (u64, NodeId),
-        stands: bool,
+        is_candidate: bool,
     ) -> bool {
-        if known.0 == term && known.1 != to && !stands {
+        if known.0 == term && known.1 != to && !is_candidate {
             return false;
         }
         if self.term == term {
@@ -44,27 +44,27 @@ mod tests {
     const C: NodeId = NodeId(3);
 
     #[test]
-    fn a_term_has_one_vote() {
+    fn only_one_candidate_gets_vote_per_term() {
         let mut ballot = Ballot::default();
-        assert!(ballot.may_give((3, A), (2, B), false));
-        assert!(!ballot.may_give((3, B), (2, B), false), "given to another");
-        assert!(ballot.may_give((3, A), (3, A), false), "asked again");
-        assert!(ballot.may_give((4, B), (3, A), false), "a later term");
+        assert!(ballot.try_grant((3, A), (2, B), false));
+        assert!(!ballot.try_grant((3, B), (2, B), false), "given to another");
+        assert!(ballot.try_grant((3, A), (3, A), false), "asked again");
+        assert!(ballot.try_grant((4, B), (3, A), false), "a later term");
     }
 
     #[test]
-    fn what_an_earlier_process_gave_counts() {
+    fn vote_from_before_restart_is_honoured() {
         let mut ballot = Ballot::default();
-        assert!(!ballot.may_give((3, B), (3, A), false));
-        assert!(ballot.may_give((3, A), (3, A), false));
+        assert!(!ballot.try_grant((3, B), (3, A), false));
+        assert!(ballot.try_grant((3, A), (3, A), false));
     }
 
     #[test]
-    fn a_candidate_yields_once() {
+    fn candidate_yields_only_once() {
         let mut ballot = Ballot::default();
-        assert!(ballot.may_give((3, B), (3, A), true));
+        assert!(ballot.try_grant((3, B), (3, A), true));
         assert!(
-            !ballot.may_give((3, C), (3, A), true),
+            !ballot.try_grant((3, C), (3, A), true),
             "it has yielded to another"
         );
     }

@@ -10,18 +10,18 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 
 use super::config::ChangeError;
-use super::group::Group;
-use super::leadership::lacks;
-use crate::raft::{Member, Types};
+use super::group::ShardGroup;
+use super::leadership::replication_lag;
+use crate::raft::{Member, TypeConfig};
 
 /// Pause before a change is tried again while an earlier one is not committed yet.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a change of the membership may take to be committed.
-const COMMIT: Duration = Duration::from_secs(10);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Failed = RaftError<Types, ClientWriteError<Types>>;
+type MembershipWriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-impl Group {
+impl ShardGroup {
     /// Makes these the replicas, if this node leads.
     pub(super) async fn set_replicas(&self, replicas: Vec<NodeId>) -> Result<(), ChangeError> {
         let wanted: BTreeSet<NodeId> = replicas.into_iter().collect();
@@ -30,21 +30,22 @@ impl Group {
         }
         let mut superseded = self.changes.subscribe();
         self.changes.send_modify(|changes| *changes += 1);
-        let mine = *superseded.borrow_and_update();
+        let this_change = *superseded.borrow_and_update();
         let _one_at_a_time = self.changing.lock().await;
-        if *superseded.borrow() != mine {
-            return Err(self.given_up());
+        if *superseded.borrow() != this_change {
+            return Err(self.cancelled_error());
         }
         let Some(term) = self.feed.leading() else {
             return Err(self.not_leading());
         };
-        let known: BTreeSet<NodeId> = self.with_metrics(|now| {
-            now.membership_config
+        let members: BTreeSet<NodeId> = self.with_metrics(|metrics| {
+            metrics
+                .membership_config
                 .nodes()
                 .map(|(node, _)| *node)
                 .collect()
         });
-        for node in wanted.difference(&known) {
+        for node in wanted.difference(&members) {
             self.commit("adding a replica", || {
                 self.raft.add_learner(*node, Member::default(), false)
             })
@@ -52,18 +53,22 @@ impl Group {
         }
         // Nodes that vote already need not be waited for: a majority of them is there, or nothing
         // is committed.
-        let learning: BTreeSet<NodeId> = self.with_metrics(|now| {
-            let votes = |node: &NodeId| now.membership_config.voter_ids().any(|n| n == *node);
+        let learning: BTreeSet<NodeId> = self.with_metrics(|metrics| {
+            let votes = |node: &NodeId| metrics.membership_config.voter_ids().any(|n| n == *node);
             wanted.iter().copied().filter(|node| !votes(node)).collect()
         });
         tokio::select! {
             caught_up = self.catch_up(term, &learning) => caught_up?,
             // The sender lives as long as the group.
-            _ = superseded.changed() => return Err(self.given_up()),
+            _ = superseded.changed() => return Err(self.cancelled_error()),
         }
-        let (voters, joint) = self.with_metrics(|now| {
-            let voters: BTreeSet<NodeId> = now.membership_config.voter_ids().collect();
-            let sets = now.membership_config.membership().get_joint_config().len();
+        let (voters, joint) = self.with_metrics(|metrics| {
+            let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
+            let sets = metrics
+                .membership_config
+                .membership()
+                .get_joint_config()
+                .len();
             (voters, sets > 1)
         });
         if voters != wanted || joint {
@@ -73,8 +78,8 @@ impl Group {
             })
             .await?;
         }
-        let others: BTreeSet<NodeId> = self.with_metrics(|now| {
-            let nodes = now.membership_config.nodes().map(|(node, _)| *node);
+        let others: BTreeSet<NodeId> = self.with_metrics(|metrics| {
+            let nodes = metrics.membership_config.nodes().map(|(node, _)| *node);
             nodes.filter(|node| !wanted.contains(node)).collect()
         });
         if !others.is_empty() {
@@ -88,31 +93,32 @@ impl Group {
     }
 
     /// A change of replicas that waits for some to catch up waits no longer.
-    pub(super) fn give_up_change(&self) {
+    pub(super) fn cancel_change(&self) {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    fn given_up(&self) -> ChangeError {
-        ChangeError::GivenUp { shard: self.shard }
+    fn cancelled_error(&self) -> ChangeError {
+        ChangeError::Cancelled { shard: self.shard }
     }
 
     /// Waits until each of them has what the log held when it had what the log holds now.
     async fn catch_up(&self, term: u64, wanted: &BTreeSet<NodeId>) -> Result<(), ChangeError> {
-        let within = self.config.catch_up_deadline;
-        let until = Instant::now() + within;
+        let timeout = self.config.catch_up_timeout;
+        let until = Instant::now() + timeout;
         for round in 0..2 {
-            let last = self.with_metrics(|now| now.last_log_index);
+            let last = self.with_metrics(|metrics| metrics.last_log_index);
             let left = until.saturating_duration_since(Instant::now());
-            let caught_up = self.until(left, |now| {
-                let gone = self.feed.leading() != Some(term);
-                let grown = now
+            let caught_up = self.wait_for_metrics(left, |metrics| {
+                let lost_leadership = self.feed.leading() != Some(term);
+                let grown = metrics
                     .last_log_index
                     .unwrap_or(0)
                     .saturating_sub(last.unwrap_or(0));
                 let all = wanted.iter().all(|node| {
-                    *node == self.me() || lacks(now, *node).is_some_and(|lacks| lacks <= grown)
+                    *node == self.me()
+                        || replication_lag(metrics, *node).is_some_and(|lag| lag <= grown)
                 });
-                (gone || all).then_some(gone)
+                (lost_leadership || all).then_some(lost_leadership)
             });
             match caught_up.await {
                 Some(false) => tracing::debug!(shard = self.shard.0, round, "replicas caught up"),
@@ -121,7 +127,7 @@ impl Group {
                     return Err(ChangeError::TimedOut {
                         shard: self.shard,
                         what: "catching up of new replicas",
-                        waited: within,
+                        waited: timeout,
                     });
                 }
             }
@@ -136,14 +142,14 @@ impl Group {
         change: impl Fn() -> F,
     ) -> Result<(), ChangeError>
     where
-        F: Future<Output = Result<R, Failed>>,
+        F: Future<Output = Result<R, MembershipWriteError>>,
     {
-        let until = Instant::now() + COMMIT;
+        let until = Instant::now() + COMMIT_TIMEOUT;
         loop {
             let timed_out = ChangeError::TimedOut {
                 shard: self.shard,
                 what,
-                waited: COMMIT,
+                waited: COMMIT_TIMEOUT,
             };
             match tokio::time::timeout_at(until, change()).await {
                 Ok(Ok(_)) => return Ok(()),
@@ -153,7 +159,7 @@ impl Group {
                 }
                 Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                     ChangeMembershipError::InProgress(_),
-                )))) if Instant::now() < until => tokio::time::sleep(PAUSE).await,
+                )))) if Instant::now() < until => tokio::time::sleep(RETRY_INTERVAL).await,
                 Ok(Err(error)) => {
                     return Err(ChangeError::Refused {
                         shard: self.shard,

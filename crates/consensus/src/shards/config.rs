@@ -16,9 +16,9 @@ pub struct ShardsConfig {
     /// none for one and a half to two times as long.
     pub lease: Duration,
     /// How long an append may take before it is sent again. A leader's death is noticed by its heartbeats, not by this.
-    pub append_deadline: Duration,
+    pub append_timeout: Duration,
     /// How long replicas that are added may take to catch up.
-    pub catch_up_deadline: Duration,
+    pub catch_up_timeout: Duration,
     /// Where all randomness comes from. In production: drawn at random at each start.
     pub seed: u64,
 }
@@ -31,8 +31,8 @@ impl ShardsConfig {
             node,
             heartbeat: Duration::from_millis(60),
             lease: Duration::from_millis(200),
-            append_deadline: Duration::from_secs(5),
-            catch_up_deadline: Duration::from_secs(600),
+            append_timeout: Duration::from_secs(5),
+            catch_up_timeout: Duration::from_secs(600),
             seed,
         }
     }
@@ -40,9 +40,9 @@ impl ShardsConfig {
     /// openraft's parameters.
     pub(super) fn raft(&self, shard: ShardId) -> Result<openraft::Config, ShardOpenError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let bad = |why: String| ShardOpenError::Raft { shard, why };
+        let invalid = |why: String| ShardOpenError::Raft { shard, why };
         if self.heartbeat < Duration::from_millis(10) || self.lease < self.heartbeat * 3 {
-            return Err(bad(format!(
+            return Err(invalid(format!(
                 "heartbeat {:?} and lease {:?}: a heartbeat takes at least 10 ms, and three must fit in the lease",
                 self.heartbeat, self.lease
             )));
@@ -64,7 +64,7 @@ impl ShardsConfig {
             // A replica is told that it leads when it was given its own first entry of the term.
             enable_leader_restore: Some(false),
             // A replica may have accepted that its data is older than it was (see
-            // `crate::editions`): it is sent again what it had.
+            // `crate::generations`): it is sent again what it had.
             allow_log_reversion: Some(true),
             // Checkpoints and purges are the replica's to ask for.
             snapshot_policy: openraft::SnapshotPolicy::Never,
@@ -75,7 +75,7 @@ impl ShardsConfig {
             backoff: "20ms 50ms 100ms ...200ms".into(),
             ..openraft::Config::default()
         };
-        raft.validate().map_err(|error| bad(error.to_string()))
+        raft.validate().map_err(|error| invalid(error.to_string()))
     }
 }
 
@@ -157,7 +157,7 @@ pub enum ChangeError {
     },
     /// The change was given up for another one.
     #[error("the change of shard {shard} was given up", shard = shard.0)]
-    GivenUp {
+    Cancelled {
         /// The shard.
         shard: ShardId,
     },

@@ -24,48 +24,49 @@ use warren_transport::TrafficClass;
 
 use super::ballot::Ballot;
 use super::config::{ShardOpenError, ShardsConfig};
-use super::heartbeats::Silence;
-use super::incoming::Incoming;
-use super::leadership::Trail;
+use super::heartbeats::LeaderMonitor;
+use super::incoming::SnapshotTransfer;
+use super::leadership::LogHistory;
 use super::machine::ShardMachine;
 use super::replica::Replica;
-use super::replica_feed::{Position, ReplicaFeed};
+use super::replica_feed::{ReplicaFeed, ShardPosition};
 use super::status::{ReplicaStatus, ShardStatus};
-use crate::editions::Editions;
-use crate::following::Following;
-use crate::in_order::{self, Line};
-use crate::log::{self, Log};
-use crate::network::{Network, Route};
+use crate::editions::DataGenerations;
+use crate::following::HeartbeatAcker;
+use crate::in_order::{self, CallQueue};
+use crate::log::{self, RaftLog};
+use crate::network::{GroupNetwork, NetworkConfig};
 use crate::raft::{
-    LeaderId, LogId, Member, Membership, MetricsReceiver, Payload, Spawner, Then, Types,
+    CallbackResponder, LeaderId, LogId, Member, Membership, MetricsReceiver, Payload, Spawner,
+    TypeConfig,
 };
-use crate::wire::{Group as Address, WireSlot};
+use crate::wire::{GroupId as Address, WireSlot};
 
-pub(crate) type ShardRaft = openraft::Raft<Types, ShardMachine>;
-pub(crate) type Metrics = RaftMetrics<Types>;
+pub(crate) type ShardRaft = openraft::Raft<TypeConfig, ShardMachine>;
+pub(crate) type Metrics = RaftMetrics<TypeConfig>;
 
 /// Appends under way to one node.
 const APPENDS_MAX: usize = 64;
 /// Bytes of them, beside the last one: what fills a fast link, and does not fill memory where many groups catch a node up.
 const APPEND_BYTES_MAX: usize = 4 << 20;
 /// How long to wait for a checkpoint before asking for it again: openraft forgets what it is asked while it takes one.
-const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(2);
+const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A shard's group as it runs on this node.
-pub(crate) struct Group {
+pub(crate) struct ShardGroup {
     pub(super) shard: ShardId,
     pub(super) config: Arc<ShardsConfig>,
-    pub(super) editions: Editions,
+    pub(super) generations: DataGenerations,
     pub(super) raft: ShardRaft,
     pub(super) feed: Arc<ReplicaFeed>,
     metrics: MetricsReceiver,
-    log: Log,
-    pub(super) following: Arc<Following>,
+    log: RaftLog,
+    pub(super) heartbeat_acker: Arc<HeartbeatAcker>,
     /// Entries on their way to openraft.
-    proposals: Arc<Line>,
-    pub(super) incoming: Mutex<Option<Incoming>>,
+    proposals: Arc<CallQueue>,
+    pub(super) incoming: Mutex<Option<SnapshotTransfer>>,
     /// Where the log ended a moment ago, while this node leads.
-    pub(super) trail: Mutex<Trail>,
+    pub(super) log_history: Mutex<LogHistory>,
     /// Entries below this may be purged, once a checkpoint of now is durable.
     released_below: AtomicU64,
     release: Notify,
@@ -74,7 +75,7 @@ pub(crate) struct Group {
     /// Counts changes of replicas that were asked for or given up: one that waits for replicas to catch up ends when there is a later one.
     pub(super) changes: watch::Sender<u64>,
     /// The last term in which this node began to hand over.
-    pub(super) handing: AtomicU64,
+    pub(super) handover_term: AtomicU64,
     stopped: AtomicBool,
     /// openraft has stopped, by itself or not.
     pub(super) ended: AtomicBool,
@@ -82,83 +83,86 @@ pub(crate) struct Group {
     /// votes until then.
     pub(super) votes_from: Instant,
     pub(super) ballot: Mutex<Ballot>,
-    /// See [`Log::had`].
-    pub(super) had: Option<LogId>,
+    /// See [`RaftLog::last_cleared`].
+    pub(super) last_cleared: Option<LogId>,
     /// Of its leader, towards this node.
-    pub(super) silence: Silence,
+    pub(super) leader_monitor: LeaderMonitor,
     spawner: Spawner,
     runtime: tokio::runtime::Handle,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
 /// The arguments for opening a group.
-pub(crate) struct Opening {
+pub(crate) struct OpenGroupArgs {
     pub(crate) config: Arc<ShardsConfig>,
-    pub(crate) editions: Editions,
+    pub(crate) generations: DataGenerations,
     pub(crate) wire: Arc<WireSlot>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) shard: ShardId,
     pub(crate) replica: Arc<dyn Replica>,
-    pub(crate) found: Option<Vec<NodeId>>,
+    pub(crate) bootstrap_members: Option<Vec<NodeId>>,
 }
 
-impl Group {
+impl ShardGroup {
     /// Reads back what is stored, founds the group if it is to be, and prepares it to run.
-    pub(crate) async fn open(opening: Opening) -> Result<Arc<Self>, ShardOpenError> {
-        let Opening {
+    pub(crate) async fn open(args: OpenGroupArgs) -> Result<Arc<Self>, ShardOpenError> {
+        let OpenGroupArgs {
             config,
-            editions,
+            generations,
             wire,
             runtime,
             shard,
             replica,
-            found,
-        } = opening;
-        let storage = editions.storage();
+            bootstrap_members,
+        } = args;
+        let storage = generations.storage();
         let malformed = |why: String| ShardOpenError::Malformed { shard, why };
         let storage_error = |source: StorageError| ShardOpenError::Storage { shard, source };
         let raft_config = Arc::new(config.raft(shard)?);
-        let is_going = log::is_going(&*storage.log(), shard).map_err(storage_error)?;
-        let position = if is_going {
+        let is_being_cleared =
+            log::is_being_cleared(&*storage.log(), shard).map_err(storage_error)?;
+        let position = if is_being_cleared {
             // Closed, but not to the end: the others go on without what is here.
-            replica.forget().await.map_err(storage_error)?;
-            Position::default()
+            replica.delete_state().await.map_err(storage_error)?;
+            ShardPosition::default()
         } else {
             match replica.position().map_err(storage_error)? {
-                Some(bytes) => Position::decode(&bytes).map_err(|e| malformed(e.to_string()))?,
-                None => Position::default(),
+                Some(bytes) => {
+                    ShardPosition::decode(&bytes).map_err(|e| malformed(e.to_string()))?
+                }
+                None => ShardPosition::default(),
             }
         };
         let applied = position.applied;
         let feed = Arc::new(ReplicaFeed::new(config.node, replica, position));
         let gate: Arc<ReplicaFeed> = Arc::clone(&feed);
-        let following = Arc::new(Following::new(config.lease));
-        let log = Log::of_shard(storage.log(), shard, gate, Arc::clone(&following))
+        let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.lease));
+        let log = RaftLog::open_shard(storage.log(), shard, gate, Arc::clone(&heartbeat_acker))
             .await
             .map_err(|e| malformed(e.to_string()))?;
         let purged = log.purged().map_err(|e| malformed(e.to_string()))?;
-        let had = log.had().map_err(|e| malformed(e.to_string()))?;
+        let last_cleared = log.last_cleared().map_err(|e| malformed(e.to_string()))?;
         if purged > applied {
             return Err(malformed(format!(
                 "its log begins behind {purged:?}, but its state ends with {applied:?}"
             )));
         }
         let pristine = log.is_pristine().map_err(storage_error)?;
-        if let Some(members) = found.filter(|members| members.contains(&config.node))
+        if let Some(members) = bootstrap_members.filter(|members| members.contains(&config.node))
             && pristine
             && applied.is_none()
         {
             let membership = membership(&members).map_err(malformed)?;
-            log.found(membership)
+            log.bootstrap(membership)
                 .await
                 .map_err(|e| malformed(e.to_string()))?;
         }
         let machine = ShardMachine::new(Arc::clone(&feed), log.clone());
         let running = machine.running();
-        let network = Network {
+        let network = GroupNetwork {
             wire,
-            route: route(shard, &config),
-            editions: editions.clone(),
+            config: network_config(shard, &config),
+            generations: generations.clone(),
         };
         let seed = config.seed ^ config.node.0 ^ (u64::from(shard.0) + 1).rotate_left(40);
         let spawner = Spawner::new(seed);
@@ -176,7 +180,7 @@ impl Group {
                 why: error.to_string(),
             })?;
         running.store(true, Ordering::Release);
-        editions.add_group(log::group_of(shard), raft.metrics());
+        generations.add_group(log::group_of(shard), raft.metrics());
         raft.runtime_config().elect(false);
         let votes_from = Instant::now()
             + if pristine {
@@ -187,26 +191,26 @@ impl Group {
         Ok(Arc::new(Self {
             shard,
             config,
-            editions,
+            generations,
             metrics: raft.metrics(),
             raft,
             feed,
             log,
-            following,
+            heartbeat_acker,
             proposals: Arc::default(),
             incoming: Mutex::default(),
-            trail: Mutex::default(),
+            log_history: Mutex::default(),
             released_below: AtomicU64::new(0),
             release: Notify::new(),
             changing: tokio::sync::Mutex::default(),
             changes: watch::Sender::new(0),
-            handing: AtomicU64::new(0),
+            handover_term: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             votes_from,
             ballot: Mutex::default(),
-            had,
-            silence: Silence::new(),
+            last_cleared,
+            leader_monitor: LeaderMonitor::new(),
             spawner,
             runtime,
             tasks: Mutex::default(),
@@ -222,17 +226,19 @@ impl Group {
         let group = Arc::clone(self);
         tasks.push(self.spawn(async move {
             group.raft.run();
-            group.follow().await;
+            group.watch_leadership().await;
         }));
         let group = Arc::clone(self);
         tasks.push(self.spawn(async move {
-            if !group.editions.takes_part().await {
+            if !group.generations.wait_participating().await {
                 return;
             }
             // Where nobody else votes, there is nobody either whose leadership an earlier process
             // of this node may have backed.
             let wait = group.votes_from.saturating_duration_since(Instant::now());
-            let is_alone = group.until(wait, Group::is_only_voter).await;
+            let is_alone = group
+                .wait_for_metrics(wait, ShardGroup::is_only_voter)
+                .await;
             let elected = match is_alone {
                 Some(true) => group.raft.trigger().elect(false).await,
                 Some(false) | None => Ok(()),
@@ -275,7 +281,7 @@ impl Group {
             node_id: self.me(),
         };
         let feed = Arc::clone(&self.feed);
-        let then = Then::new(move |result: crate::raft::WriteResult| {
+        let callback = CallbackResponder::new(move |result: crate::raft::WriteResult| {
             if let Err(error) = result {
                 tracing::debug!(term, %error, "an entry was not taken");
                 feed.fence(term);
@@ -284,7 +290,7 @@ impl Group {
         let (raft, feed) = (self.raft.clone(), Arc::clone(&self.feed));
         let write = async move {
             let write = raft.write(Payload::new(payload)).with_leader(leader);
-            let sent = write.responder(then).await;
+            let sent = write.responder(callback).await;
             if sent.is_err() {
                 feed.fence(term);
             }
@@ -297,24 +303,25 @@ impl Group {
     }
 
     /// Whether this node is the only one that votes; None until it is known who does.
-    fn is_only_voter(now: &Metrics) -> Option<bool> {
-        let mut voters = now.membership_config.voter_ids();
+    fn is_only_voter(metrics: &Metrics) -> Option<bool> {
+        let mut voters = metrics.membership_config.voter_ids();
         let first = voters.next()?;
-        Some(first == now.id && voters.next().is_none())
+        Some(first == metrics.id && voters.next().is_none())
     }
 
     /// Sends a heartbeat to each replica, if this node leads. Returns at once; one that finds openraft's queue full is left out.
-    pub(super) fn beat(&self) {
-        let (state, last_log) = self.with_metrics(|now| (now.state, now.last_log_index));
+    pub(super) fn heartbeat_tick(&self) {
+        let (state, last_log) =
+            self.with_metrics(|metrics| (metrics.state, metrics.last_log_index));
         let leads = state == ServerState::Leader;
-        let is_silent = self.silence.lasts();
-        self.raft.runtime_config().tick(!leads && is_silent);
+        let leader_suspected = self.leader_monitor.tick();
+        self.raft.runtime_config().tick(!leads && leader_suspected);
         if !leads {
             return;
         }
-        self.trail.lock().note(last_log);
+        self.log_history.lock().sample(last_log);
         let trigger = self.raft.trigger();
-        let sent = in_order::begin(&mut std::pin::pin!(trigger.heartbeat()));
+        let sent = in_order::poll_first(&mut std::pin::pin!(trigger.heartbeat()));
         if let Poll::Ready(Err(error)) = sent {
             tracing::debug!(shard = self.shard.0, %error, "no heartbeat");
         }
@@ -352,7 +359,7 @@ impl Group {
                     return;
                 }
                 let covered = snapshots.wait_until(covers);
-                match tokio::time::timeout(CHECKPOINT_PATIENCE, covered).await {
+                match tokio::time::timeout(CHECKPOINT_RETRY_INTERVAL, covered).await {
                     Ok(Ok(_)) => break,
                     Ok(Err(_)) => return,
                     Err(_) => {}
@@ -372,9 +379,9 @@ impl Group {
     }
 
     /// Waits until something is so; None if it is not in time, or openraft has stopped.
-    pub(super) async fn until<R>(
+    pub(super) async fn wait_for_metrics<R>(
         &self,
-        within: Duration,
+        timeout: Duration,
         mut check: impl FnMut(&Metrics) -> Option<R>,
     ) -> Option<R> {
         let mut metrics = self.metrics.clone();
@@ -387,23 +394,23 @@ impl Group {
                 metrics.changed().await.ok()?;
             }
         };
-        tokio::time::timeout(within, waiting).await.ok().flatten()
+        tokio::time::timeout(timeout, waiting).await.ok().flatten()
     }
 
     /// Whether this node leads and a majority has said so within the last `lease`.
-    pub(crate) fn backed_within(&self, lease: Duration) -> bool {
+    pub(crate) fn has_leader_lease(&self, lease: Duration) -> bool {
         if self.feed.leading().is_none() {
             return false;
         }
-        self.with_metrics(|now| {
-            if now.state != ServerState::Leader {
+        self.with_metrics(|metrics| {
+            if metrics.state != ServerState::Leader {
                 return false;
             }
-            let recent = now
+            let recent = metrics
                 .last_quorum_acked
                 .is_some_and(|acked| TokioInstant::now() - acked.into_inner() <= lease);
             recent
-                || now
+                || metrics
                     .membership_config
                     .voter_ids()
                     .all(|voter| voter == self.me())
@@ -412,23 +419,36 @@ impl Group {
 
     pub(crate) fn status(&self) -> ShardStatus {
         let (applied, checkpointed) = self.feed.progress();
-        self.with_metrics(|now| ShardStatus {
+        self.with_metrics(|metrics| ShardStatus {
             shard: self.shard,
-            leader: now.current_leader,
+            leader: metrics.current_leader,
             leading: self.feed.leading(),
-            term: now.current_term,
-            last_log: now.last_log_index,
-            last_log_before: self.feed.leading().and_then(|_| self.trail.lock().before()),
-            committed: now.cluster_committed.map(|id| id.index),
+            term: metrics.current_term,
+            last_log: metrics.last_log_index,
+            last_log_before: self
+                .feed
+                .leading()
+                .and_then(|_| self.log_history.lock().before()),
+            committed: metrics.cluster_committed.map(|id| id.index),
             applied,
             checkpointed,
-            purged: now.purged.map(|id| id.index),
-            voters: now.membership_config.voter_ids().collect(),
-            voter_sets: voter_sets(now),
-            learners: now.membership_config.membership().learner_ids().collect(),
-            changing: now.membership_config.membership().get_joint_config().len() > 1
-                || now.membership_config.log_id() != now.committed_membership_config.log_id(),
-            replicas: now
+            purged: metrics.purged.map(|id| id.index),
+            voters: metrics.membership_config.voter_ids().collect(),
+            voter_sets: voter_sets(metrics),
+            learners: metrics
+                .membership_config
+                .membership()
+                .learner_ids()
+                .collect(),
+            changing: metrics
+                .membership_config
+                .membership()
+                .get_joint_config()
+                .len()
+                > 1
+                || metrics.membership_config.log_id()
+                    != metrics.committed_membership_config.log_id(),
+            replicas: metrics
                 .replication
                 .iter()
                 .flatten()
@@ -437,7 +457,11 @@ impl Group {
                     matched: matched.map(|id| id.index),
                 })
                 .collect(),
-            failure: now.running_state.as_ref().err().map(ToString::to_string),
+            failure: metrics
+                .running_state
+                .as_ref()
+                .err()
+                .map(ToString::to_string),
         })
     }
 
@@ -451,8 +475,8 @@ impl Group {
             // Aborted, or ended before.
             drop(task.await);
         }
-        let term = self.with_metrics(|now| now.current_term);
-        self.feed.heard(None, term, None);
+        let term = self.with_metrics(|metrics| metrics.current_term);
+        self.feed.update_leadership(None, term, None);
         let raft = self.raft.clone();
         if self
             .spawn(async move { raft.shutdown().await })
@@ -469,7 +493,7 @@ impl Group {
     /// Removes the state and the log of a group that has stopped.
     pub(crate) async fn clear(&self) -> std::io::Result<()> {
         let through = self.log.begin_clearing().await?;
-        let forgotten = self.feed.forget().await;
+        let forgotten = self.feed.delete_state().await;
         forgotten.map_err(std::io::Error::other)?;
         self.log.finish_clearing(through).await
     }
@@ -477,11 +501,14 @@ impl Group {
 
 /// The voters of the newest membership, which counts from when it is in the log, and of the
 /// committed one, which is back if that entry is lost.
-fn voter_sets(now: &Metrics) -> Vec<Vec<NodeId>> {
-    let both = [&now.membership_config, &now.committed_membership_config];
+fn voter_sets(metrics: &Metrics) -> Vec<Vec<NodeId>> {
+    let both = [
+        &metrics.membership_config,
+        &metrics.committed_membership_config,
+    ];
     let sets = both
         .into_iter()
-        .flat_map(|of| of.membership().get_joint_config());
+        .flat_map(|membership| membership.membership().get_joint_config());
     let mut sets: Vec<Vec<NodeId>> = sets.map(|set| set.iter().copied().collect()).collect();
     sets.sort_unstable();
     sets.dedup();
@@ -498,8 +525,8 @@ fn membership(members: &[NodeId]) -> Result<Membership, String> {
     Membership::new(vec![voters], nodes).map_err(|error| error.to_string())
 }
 
-fn route(shard: ShardId, config: &ShardsConfig) -> Route {
-    Route {
+fn network_config(shard: ShardId, config: &ShardsConfig) -> NetworkConfig {
+    NetworkConfig {
         group: Address::Shard(shard),
         heartbeats: TrafficClass::ShardHeartbeat,
         appends: TrafficClass::Shard,
@@ -507,7 +534,7 @@ fn route(shard: ShardId, config: &ShardsConfig) -> Route {
         announces_commits: false,
         appends_max: APPENDS_MAX,
         append_bytes_max: APPEND_BYTES_MAX,
-        deadline: config.lease,
-        append_deadline: config.append_deadline,
+        timeout: config.lease,
+        append_timeout: config.append_timeout,
     }
 }

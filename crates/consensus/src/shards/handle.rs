@@ -16,14 +16,14 @@ use warren_storage::{Storage, StorageError};
 use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
 
 use super::config::{ChangeError, ShardOpenError, ShardsConfig};
-use super::group::{Group, Opening};
+use super::group::{OpenGroupArgs, ShardGroup};
 use super::heartbeats;
 use super::replica::Replica;
 use super::serve;
 use super::status::ShardStatus;
-use crate::editions::Editions;
+use crate::editions::DataGenerations;
 use crate::in_order;
-use crate::wire::{Answer, Wire, WireSlot};
+use crate::wire::{ReplySender, Wire, WireSlot};
 
 /// The groups of shards that run on this node. Clones are handles of one set.
 #[derive(Clone)]
@@ -32,17 +32,17 @@ pub struct Shards {
 }
 
 /// The groups that are open.
-pub(super) type Groups = RwLock<BTreeMap<ShardId, Arc<Group>>>;
+pub(super) type Groups = RwLock<BTreeMap<ShardId, Arc<ShardGroup>>>;
 
 struct Inner {
     config: Arc<ShardsConfig>,
-    editions: Editions,
+    generations: DataGenerations,
     storage: Arc<dyn Storage>,
     wire: Arc<WireSlot>,
     runtime: tokio::runtime::Handle,
     groups: Arc<Groups>,
     /// Held while a shard is opened or closed.
-    busy: Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
+    open_locks: Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
     started: AtomicBool,
     stopped: AtomicBool,
 }
@@ -62,16 +62,16 @@ impl Shards {
     /// Groups on the storage whose editions these are; none runs yet. Must be called on the tokio
     /// runtime that their tasks are to run on.
     #[must_use]
-    pub fn new(config: ShardsConfig, editions: Editions) -> Self {
+    pub fn new(config: ShardsConfig, generations: DataGenerations) -> Self {
         Self {
             inner: Arc::new(Inner {
                 config: Arc::new(config),
-                storage: editions.storage(),
-                editions,
+                storage: generations.storage(),
+                generations,
                 wire: Arc::default(),
                 runtime: tokio::runtime::Handle::current(),
                 groups: Arc::default(),
-                busy: Mutex::default(),
+                open_locks: Mutex::default(),
                 started: AtomicBool::new(false),
                 stopped: AtomicBool::new(false),
             }),
@@ -95,7 +95,7 @@ impl Shards {
         for group in groups.values() {
             group.run();
         }
-        drop(inner.runtime.spawn(heartbeats::beat(
+        drop(inner.runtime.spawn(heartbeats::run_heartbeats(
             Arc::downgrade(&inner.groups),
             inner.config.heartbeat,
         )));
@@ -112,34 +112,34 @@ impl Shards {
         &self,
         shard: ShardId,
         replica: Arc<dyn Replica>,
-        found: Option<Vec<NodeId>>,
+        bootstrap_members: Option<Vec<NodeId>>,
     ) -> BoxFuture<'_, Result<(), ShardOpenError>> {
-        self.unboxed_open(shard, replica, found).boxed()
+        self.unboxed_open(shard, replica, bootstrap_members).boxed()
     }
 
     async fn unboxed_open(
         &self,
         shard: ShardId,
         replica: Arc<dyn Replica>,
-        found: Option<Vec<NodeId>>,
+        bootstrap_members: Option<Vec<NodeId>>,
     ) -> Result<(), ShardOpenError> {
         let inner = &self.inner;
-        let busy = self.busy(shard);
-        let _one_at_a_time = busy.lock().await;
+        let lock = self.open_lock(shard);
+        let _one_at_a_time = lock.lock().await;
         if self.is_open(shard) {
             return Ok(());
         }
         if inner.stopped.load(Ordering::Acquire) {
             return Err(ShardOpenError::Stopped);
         }
-        let opening = Group::open(Opening {
+        let opening = ShardGroup::open(OpenGroupArgs {
             config: Arc::clone(&inner.config),
-            editions: inner.editions.clone(),
+            generations: inner.generations.clone(),
             wire: Arc::clone(&inner.wire),
             runtime: inner.runtime.clone(),
             shard,
             replica,
-            found,
+            bootstrap_members,
         });
         let opened = inner.runtime.spawn(opening).await;
         let group = opened.map_err(|error| ShardOpenError::Raft {
@@ -165,11 +165,11 @@ impl Shards {
         Ok(())
     }
 
-    fn busy(&self, shard: ShardId) -> Arc<tokio::sync::Mutex<()>> {
-        Arc::clone(self.inner.busy.lock().entry(shard).or_default())
+    fn open_lock(&self, shard: ShardId) -> Arc<tokio::sync::Mutex<()>> {
+        Arc::clone(self.inner.open_locks.lock().entry(shard).or_default())
     }
 
-    pub(super) fn group(&self, shard: ShardId) -> Option<Arc<Group>> {
+    pub(super) fn group(&self, shard: ShardId) -> Option<Arc<ShardGroup>> {
         self.inner.groups.read().get(&shard).cloned()
     }
 
@@ -225,9 +225,9 @@ impl Shards {
     /// long as `lease` is no longer than [`ShardsConfig::lease`], nobody else can have been
     /// elected.
     #[must_use]
-    pub fn backed_within(&self, shard: ShardId, lease: Duration) -> bool {
+    pub fn has_leader_lease(&self, shard: ShardId, lease: Duration) -> bool {
         self.group(shard)
-            .is_some_and(|group| group.backed_within(lease))
+            .is_some_and(|group| group.has_leader_lease(lease))
     }
 
     /// The status of a shard's group now; None if it does not run here.
@@ -256,9 +256,9 @@ impl Shards {
     }
 
     /// A change of a shard's replicas that waits for new ones to catch up ends, with an error; what it has done so far stays.
-    pub fn give_up_change(&self, shard: ShardId) {
+    pub fn cancel_change(&self, shard: ShardId) {
         if let Some(group) = self.group(shard) {
-            group.give_up_change();
+            group.cancel_change();
         }
     }
 
@@ -275,7 +275,7 @@ impl Shards {
     async fn change<F>(
         &self,
         shard: ShardId,
-        change: impl FnOnce(Arc<Group>) -> F,
+        change: impl FnOnce(Arc<ShardGroup>) -> F,
     ) -> Result<(), ChangeError>
     where
         F: Future<Output = Result<(), ChangeError>> + Send + 'static,
@@ -307,8 +307,8 @@ impl Shards {
     /// any more. The vote is remembered. The group may be opened again later, if the node becomes a
     /// replica again. Leftovers of a crash or a failing disk are removed then.
     pub async fn close(&self, shard: ShardId) {
-        let busy = self.busy(shard);
-        let _one_at_a_time = busy.lock().await;
+        let lock = self.open_lock(shard);
+        let _one_at_a_time = lock.lock().await;
         let Some(group) = self.inner.groups.write().remove(&shard) else {
             return;
         };
@@ -322,8 +322,8 @@ impl Shards {
     /// replica has acknowledged and voted for, so it must not begin anew. It stays in its place and
     /// takes part in nothing: [`Self::open`] changes nothing until the node is started again.
     pub async fn halt(&self, shard: ShardId) {
-        let busy = self.busy(shard);
-        let _one_at_a_time = busy.lock().await;
+        let lock = self.open_lock(shard);
+        let _one_at_a_time = lock.lock().await;
         if let Some(group) = self.group(shard) {
             group.stop().await;
         }
@@ -337,15 +337,21 @@ impl Shards {
     /// A request on one of the shards' classes ([`TrafficClass::Shard`],
     /// [`TrafficClass::ShardHeartbeat`]).
     pub fn on_request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
-        self.serve(from, class, frame, Answer::Transport(reply));
+        self.serve(from, class, frame, ReplySender::Transport(reply));
     }
 
-    pub(crate) fn serve(&self, from: NodeId, class: TrafficClass, frame: Frame, answer: Answer) {
+    pub(crate) fn serve(
+        &self,
+        from: NodeId,
+        class: TrafficClass,
+        frame: Frame,
+        reply_to: ReplySender,
+    ) {
         // Weakly: the groups hold what the request may wait in.
         let groups = Arc::downgrade(&self.inner.groups);
-        self.inner.editions.enter(from, move || {
+        self.inner.generations.enter(from, move || {
             let find = |shard| groups.upgrade()?.read().get(&shard).cloned();
-            serve::request(find, from, class, frame, answer);
+            serve::handle_request(find, from, class, frame, reply_to);
         });
     }
 
@@ -357,7 +363,7 @@ impl Shards {
                 // It has stopped if this fails.
                 let _ = raft.trigger().reset_backoff([node]).await;
             });
-            if in_order::begin(&mut reset).is_pending() {
+            if in_order::poll_first(&mut reset).is_pending() {
                 drop(group.spawn(reset));
             }
         }

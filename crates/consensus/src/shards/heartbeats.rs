@@ -10,16 +10,16 @@ use tokio::time::MissedTickBehavior;
 use super::handle::Groups;
 
 /// Has the groups send heartbeats, until there are no groups any more.
-pub(super) async fn beat(groups: Weak<Groups>, period: Duration) {
-    let mut times = tokio::time::interval(period);
-    times.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub(super) async fn run_heartbeats(groups: Weak<Groups>, period: Duration) {
+    let mut interval = tokio::time::interval(period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        times.tick().await;
+        interval.tick().await;
         let Some(groups) = groups.upgrade() else {
             return;
         };
         for group in groups.read().values() {
-            group.beat();
+            group.heartbeat_tick();
         }
     }
 }
@@ -27,50 +27,51 @@ pub(super) async fn beat(groups: Weak<Groups>, period: Duration) {
 /// Whether a group's leader is heard of. As long as it is, no election can be due, and a follower need not look at the clock: that would be most of what a
 /// group costs that does nothing.
 #[derive(Debug)]
-pub(super) struct Silence {
-    /// Beats since its leader was heard of, up to [`Self::LASTS`].
-    beats: AtomicU8,
+pub(super) struct LeaderMonitor {
+    /// Beats since its leader was heard of, up to [`Self::SUSPECT_AFTER`].
+    missed: AtomicU8,
 }
 
-impl Silence {
+impl LeaderMonitor {
     /// So many beats without a word, and it may be time for an election soon: one beat may just miss a leader that beats as often. They must be far less than the
     /// lease that comes before any election.
-    const LASTS: u8 = 2;
+    const SUSPECT_AFTER: u8 = 2;
 
     /// A group that has heard of no leader yet.
     pub(super) fn new() -> Self {
         Self {
-            beats: AtomicU8::new(Self::LASTS),
+            missed: AtomicU8::new(Self::SUSPECT_AFTER),
         }
     }
 
     /// The leader was heard of.
-    pub(super) fn end(&self) {
-        self.beats.store(0, Ordering::Relaxed);
+    pub(super) fn reset(&self) {
+        self.missed.store(0, Ordering::Relaxed);
     }
 
     /// A beat goes by. Whether the silence lasts.
-    pub(super) fn lasts(&self) -> bool {
+    pub(super) fn tick(&self) -> bool {
         // A word that comes between is lost for this beat only.
-        let beats = self.beats.load(Ordering::Relaxed).saturating_add(1);
-        self.beats.store(beats.min(Self::LASTS), Ordering::Relaxed);
-        beats >= Self::LASTS
+        let missed = self.missed.load(Ordering::Relaxed).saturating_add(1);
+        self.missed
+            .store(missed.min(Self::SUSPECT_AFTER), Ordering::Relaxed);
+        missed >= Self::SUSPECT_AFTER
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Silence;
+    use super::LeaderMonitor;
 
     #[test]
-    fn silence_lasts_from_the_second_beat_without_a_word() {
-        let silence = Silence::new();
-        assert!(silence.lasts(), "nobody was heard of yet");
-        silence.end();
-        assert!(!silence.lasts());
-        silence.end();
-        assert!(!silence.lasts(), "each word counts anew");
-        assert!(silence.lasts());
-        assert!(silence.lasts());
+    fn leader_is_suspected_after_two_missed_heartbeats() {
+        let monitor = LeaderMonitor::new();
+        assert!(monitor.tick(), "nobody was heard of yet");
+        monitor.reset();
+        assert!(!monitor.tick());
+        monitor.reset();
+        assert!(!monitor.tick(), "each word counts anew");
+        assert!(monitor.tick());
+        assert!(monitor.tick());
     }
 }

@@ -9,15 +9,15 @@ use bytes::Bytes;
 use openraft::storage::Snapshot;
 use warren_model::NodeId;
 
-use super::group::Group;
+use super::group::ShardGroup;
 use crate::entry::Malformed;
 use crate::machine::SnapshotData;
 use crate::raft::{LogId, SnapshotMeta};
-use crate::wire::{Answer, Reply, SnapshotEnd, unpack_records};
+use crate::wire::{Reply, ReplySender, SnapshotEnd, unpack_records};
 
 /// A transfer of which parts have come.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct SnapshotTransfer {
     from: NodeId,
     transfer: u64,
     next: u64,
@@ -27,7 +27,7 @@ pub(crate) struct Incoming {
 }
 
 /// One part of a view.
-pub(crate) struct Part {
+pub(crate) struct SnapshotPart {
     pub(crate) from: NodeId,
     pub(crate) transfer: u64,
     pub(crate) number: u64,
@@ -35,9 +35,9 @@ pub(crate) struct Part {
     pub(crate) bulk: Bytes,
 }
 
-impl Incoming {
+impl SnapshotTransfer {
     /// Takes a part in, as the next one of the transfer that is coming or as the first of another.
-    fn take(slot: &mut Option<Self>, part: &Part) -> Result<(), Malformed> {
+    fn add_part(slot: &mut Option<Self>, part: &SnapshotPart) -> Result<(), Malformed> {
         if slot.as_ref().is_some_and(|incoming| incoming.complete) {
             return Err(Malformed::new("snapshot", "another one is being installed"));
         }
@@ -82,17 +82,21 @@ impl Incoming {
     }
 }
 
-impl Group {
+impl ShardGroup {
     /// Stages a part of a view, and installs it when it was the last one. Parts are staged in the order of these calls.
-    pub(super) fn take_part(self: &Arc<Self>, part: Part, answer: Answer) {
+    pub(super) fn handle_snapshot_part(
+        self: &Arc<Self>,
+        part: SnapshotPart,
+        reply_to: ReplySender,
+    ) {
         let mut records = Vec::new();
         let staged = {
             let mut incoming = self.incoming.lock();
             let taken = unpack_records(part.bulk.clone(), &mut records)
-                .and_then(|()| Incoming::take(&mut incoming, &part));
+                .and_then(|()| SnapshotTransfer::add_part(&mut incoming, &part));
             match taken {
                 Ok(()) => self.feed.stage(records, part.number == 0),
-                Err(error) => return answer.send(&Reply::Failed(error.to_string())),
+                Err(error) => return reply_to.send(&Reply::Failed(error.to_string())),
             }
         };
         let group = Arc::clone(self);
@@ -107,7 +111,7 @@ impl Group {
             if ended || failed {
                 group.forget_transfer(part.from, ended);
             }
-            answer.send(&reply);
+            reply_to.send(&reply);
         }));
     }
 
@@ -116,7 +120,7 @@ impl Group {
         let mut incoming = self.incoming.lock();
         if incoming
             .as_ref()
-            .is_some_and(|known| known.from == from && (installed || !known.complete))
+            .is_some_and(|transfer| transfer.from == from && (installed || !transfer.complete))
         {
             *incoming = None;
         }
@@ -153,7 +157,7 @@ mod tests {
     use crate::entry::{MembershipRecord, VoteRecord};
     use crate::wire::pack_record;
 
-    fn part(from: u64, number: u64, end: Option<blake3::Hash>) -> Part {
+    fn part(from: u64, number: u64, end: Option<blake3::Hash>) -> SnapshotPart {
         let mut bulk = Vec::new();
         pack_record(&number.to_le_bytes(), b"value", &mut bulk).unwrap();
         let vote = VoteRecord {
@@ -161,7 +165,7 @@ mod tests {
             node: NodeId(1),
             committed: true,
         };
-        Part {
+        SnapshotPart {
             from: NodeId(from),
             transfer: 7,
             number,
@@ -181,26 +185,26 @@ mod tests {
     }
 
     #[test]
-    fn parts_come_in_order_of_one_transfer_and_whole() {
+    fn only_next_part_of_current_transfer_is_accepted() {
         let mut slot = None;
-        assert!(Incoming::take(&mut slot, &part(1, 1, None)).is_err());
-        Incoming::take(&mut slot, &part(1, 0, None)).unwrap();
-        assert!(Incoming::take(&mut slot, &part(1, 2, None)).is_err());
-        assert!(Incoming::take(&mut slot, &part(2, 1, None)).is_err());
-        Incoming::take(&mut slot, &part(1, 1, None)).unwrap();
+        assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 1, None)).is_err());
+        SnapshotTransfer::add_part(&mut slot, &part(1, 0, None)).unwrap();
+        assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 2, None)).is_err());
+        assert!(SnapshotTransfer::add_part(&mut slot, &part(2, 1, None)).is_err());
+        SnapshotTransfer::add_part(&mut slot, &part(1, 1, None)).unwrap();
         // Another leader's replaces it.
-        Incoming::take(&mut slot, &part(2, 0, None)).unwrap();
-        assert!(Incoming::take(&mut slot, &part(1, 2, None)).is_err());
-        Incoming::take(&mut slot, &part(2, 1, Some(digest(0..2)))).unwrap();
+        SnapshotTransfer::add_part(&mut slot, &part(2, 0, None)).unwrap();
+        assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 2, None)).is_err());
+        SnapshotTransfer::add_part(&mut slot, &part(2, 1, Some(digest(0..2)))).unwrap();
         // While it is installed, nothing else is staged.
-        assert!(Incoming::take(&mut slot, &part(1, 0, None)).is_err());
+        assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 0, None)).is_err());
     }
 
     #[test]
-    fn changed_parts_are_refused() {
+    fn digest_mismatch_is_rejected() {
         let mut slot = None;
-        Incoming::take(&mut slot, &part(1, 0, None)).unwrap();
-        assert!(Incoming::take(&mut slot, &part(1, 1, Some(digest(0..3)))).is_err());
+        SnapshotTransfer::add_part(&mut slot, &part(1, 0, None)).unwrap();
+        assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 1, Some(digest(0..3)))).is_err());
         assert!(slot.is_none());
     }
 }

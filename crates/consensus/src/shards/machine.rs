@@ -21,27 +21,27 @@ use warren_storage::StorageError;
 
 use super::replica::Committed;
 use super::replica_feed::ReplicaFeed;
-use crate::entry::{Applied, Malformed};
-use crate::log::Log;
+use crate::entry::{EntryResults, Malformed};
+use crate::log::RaftLog;
 use crate::machine::SnapshotData;
-use crate::raft::{EntryPayload, LogId, Member, SnapshotMeta, StoredMembership, Types};
+use crate::raft::{EntryPayload, LogId, Member, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// Entries are handed over when they take so many bytes, or when there are no more: a replay gathers no log in memory here.
-const GIVE_BYTES: usize = 4 << 20;
+const FLUSH_BYTES: usize = 4 << 20;
 
-type TypedSnapshot = Snapshot<CommittedLeaderIdOf<Types>, NodeId, Member, SnapshotData>;
+type TypedSnapshot = Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, SnapshotData>;
 
 /// The state machine of one shard.
 #[derive(Clone)]
 pub(crate) struct ShardMachine {
     feed: Arc<ReplicaFeed>,
-    log: Log,
+    log: RaftLog,
     /// Nothing is sent while openraft is built: a snapshot is only asked for by its position then.
     running: Arc<AtomicBool>,
 }
 
 impl ShardMachine {
-    pub(crate) fn new(feed: Arc<ReplicaFeed>, log: Log) -> Self {
+    pub(crate) fn new(feed: Arc<ReplicaFeed>, log: RaftLog) -> Self {
         Self {
             feed,
             log,
@@ -55,7 +55,7 @@ impl ShardMachine {
     }
 
     /// Nothing is applied meanwhile: openraft calls its state machine one call at a time.
-    async fn begin_checkpoint(&self) -> Begun {
+    async fn begin_checkpoint(&self) -> StartedCheckpoint {
         if let (Some(applied), _) = self.feed.progress()
             && !planted!(CheckpointBeforeSync)
         {
@@ -67,15 +67,15 @@ impl ShardMachine {
 
 /// Entries that were not handed over yet.
 #[derive(Default)]
-struct Gathered {
+struct ApplyBuffer {
     entries: Vec<Committed>,
     bytes: usize,
     last: Option<LogId>,
     membership: Option<StoredMembership>,
 }
 
-impl Gathered {
-    fn take(&mut self, id: LogId, payload: EntryPayload) {
+impl ApplyBuffer {
+    fn push(&mut self, id: LogId, payload: EntryPayload) {
         let payload = match payload {
             EntryPayload::Normal(payload) => payload.into_bytes(),
             EntryPayload::Blank => bytes::Bytes::new(),
@@ -93,15 +93,15 @@ impl Gathered {
         });
     }
 
-    fn give(&mut self, feed: &ReplicaFeed) {
-        let gathered = std::mem::take(self);
-        if let Some(last) = gathered.last {
-            feed.apply(gathered.entries, last, gathered.membership);
+    fn flush(&mut self, feed: &ReplicaFeed) {
+        let buffer = std::mem::take(self);
+        if let Some(last) = buffer.last {
+            feed.apply(buffer.entries, last, buffer.membership);
         }
     }
 }
 
-impl RaftStateMachine<Types> for ShardMachine {
+impl RaftStateMachine<TypeConfig> for ShardMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = CheckpointBuilder;
 
@@ -112,26 +112,26 @@ impl RaftStateMachine<Types> for ShardMachine {
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut gathered = Gathered::default();
+        let mut buffer = ApplyBuffer::default();
         while let Some((entry, responder)) = entries.try_next().await? {
-            gathered.take(entry.log_id, entry.payload);
-            if gathered.bytes >= GIVE_BYTES {
-                gathered.give(&self.feed);
+            buffer.push(entry.log_id, entry.payload);
+            if buffer.bytes >= FLUSH_BYTES {
+                buffer.flush(&self.feed);
             }
             if let Some(responder) = responder {
-                responder.send(Applied::default());
+                responder.send(EntryResults::default());
             }
         }
-        gathered.give(&self.feed);
+        buffer.flush(&self.feed);
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
         CheckpointBuilder {
             feed: Arc::clone(&self.feed),
-            begun: Some(Mutex::new(self.begin_checkpoint().await)),
+            started: Some(Mutex::new(self.begin_checkpoint().await)),
         }
     }
 
@@ -144,7 +144,7 @@ impl RaftStateMachine<Types> for ShardMachine {
             SnapshotData::Staged => {}
             // A snapshot that is durable in place is installed already.
             SnapshotData::Durable => return Ok(()),
-            SnapshotData::View(_) | SnapshotData::Coming(_) | SnapshotData::Received(_) => {
+            SnapshotData::Scan(_) | SnapshotData::PendingScan(_) | SnapshotData::Received(_) => {
                 return Err(Malformed::new("snapshot", "it was not staged").io());
             }
         }
@@ -165,31 +165,31 @@ impl RaftStateMachine<Types> for ShardMachine {
                 snapshot: SnapshotData::Durable,
             }));
         }
-        let (meta, view) = self.feed.view();
+        let (meta, scan) = self.feed.snapshot();
         Ok(Some(Snapshot {
             meta,
-            snapshot: SnapshotData::Coming(view),
+            snapshot: SnapshotData::PendingScan(scan),
         }))
     }
 }
 
-type Begun = io::Result<(SnapshotMeta, BoxFuture<'static, Result<(), StorageError>>)>;
+type StartedCheckpoint = io::Result<(SnapshotMeta, BoxFuture<'static, Result<(), StorageError>>)>;
 
 /// Waits for a checkpoint that has begun.
 pub(crate) struct CheckpointBuilder {
     feed: Arc<ReplicaFeed>,
     /// In a lock only because openraft wants to share what it never does.
-    begun: Option<Mutex<Begun>>,
+    started: Option<Mutex<StartedCheckpoint>>,
 }
 
-impl RaftSnapshotBuilder<Types> for CheckpointBuilder {
+impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<TypedSnapshot, io::Error> {
-        let Some(begun) = self.begun.take() else {
+        let Some(started) = self.started.take() else {
             return Err(Malformed::new("checkpoint", "it was taken twice").io());
         };
-        let (meta, durable) = begun.into_inner()?;
+        let (meta, durable) = started.into_inner()?;
         durable.await.map_err(io::Error::other)?;
         self.feed.checkpointed(meta.last_log_id);
         Ok(Snapshot {

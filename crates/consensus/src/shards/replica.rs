@@ -21,7 +21,7 @@ pub trait Replica: Send + Sync + 'static {
     fn checkpoint(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>>;
 
     /// A consistent view of the state as of all entries given so far, as keys and values to be sent to another node.
-    fn view(&self) -> BoxFuture<'static, Result<Scan, StorageError>>;
+    fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>>;
 
     /// Records of another node's view have come; `first`: forget what was staged before. They are written to storage as they
     /// come and need not be durable before [`Self::install`]. The state itself stays as it is,
@@ -39,7 +39,7 @@ pub trait Replica: Send + Sync + 'static {
     /// This node is no replica any more: the state goes. Resolves when that is durable, and only
     /// then does the log go: a node that found a state without the entries behind it would take
     /// part in elections with what it has. Later calls, if there are any, are for a new replica.
-    fn forget(&self) -> BoxFuture<'static, Result<(), StorageError>>;
+    fn delete_state(&self) -> BoxFuture<'static, Result<(), StorageError>>;
 
     /// The shard's leadership, as this node sees it; in order with [`Self::apply`].
     fn leadership(&self, leadership: Leadership);

@@ -23,8 +23,8 @@ use warren_model::NodeId;
 use warren_storage::{Scan, StorageError};
 
 use super::replica::{Committed, Leadership, Replica};
-use crate::entry::{LogIdRecord, Malformed, MembershipRecord, VERSION, versioned};
-use crate::log::Gate;
+use crate::entry::{LogIdRecord, Malformed, MembershipRecord, VERSION, strip_version};
+use crate::log::AppendGate;
 use crate::raft::{LogId, SnapshotMeta, StoredMembership};
 
 /// Speaks to one replica.
@@ -37,12 +37,12 @@ pub(crate) struct ReplicaFeed {
     fenced: AtomicU64,
     /// Woken when a term was fenced in which openraft may still lead.
     pub(super) deposed: Notify,
-    known: Mutex<Known>,
+    state: Mutex<FeedState>,
 }
 
 /// The known state of entries and leadership.
-struct Known {
-    position: Position,
+struct FeedState {
+    position: ShardPosition,
     /// The last position that is known to be durable.
     checkpointed: Option<u64>,
     /// The newest term of which an entry of this node as leader was applied.
@@ -52,12 +52,12 @@ struct Known {
     /// The newest term, and who leads in it.
     term: u64,
     leader: Option<NodeId>,
-    said: Option<Leadership>,
+    last_reported: Option<Leadership>,
 }
 
 /// Which entry was applied last, and the membership that was.
 #[derive(Clone, Default)]
-pub(crate) struct Position {
+pub(crate) struct ShardPosition {
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
 }
@@ -69,9 +69,9 @@ struct PositionRecord {
     membership: MembershipRecord,
 }
 
-impl Position {
+impl ShardPosition {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let archive = versioned(bytes, "position")?;
+        let archive = strip_version(bytes, "position")?;
         let record = rkyv::from_bytes::<PositionRecord, rancor::Error>(archive)
             .map_err(|e| Malformed::new("position", e))?;
         Ok(Self {
@@ -97,7 +97,7 @@ impl Position {
         }
     }
 
-    pub(crate) fn of_meta(meta: &SnapshotMeta) -> Self {
+    pub(crate) fn from_meta(meta: &SnapshotMeta) -> Self {
         Self {
             applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
@@ -105,28 +105,28 @@ impl Position {
     }
 }
 
-impl Gate for ReplicaFeed {
-    fn lets_in(&self, term: u64) -> bool {
+impl AppendGate for ReplicaFeed {
+    fn allows_term(&self, term: u64) -> bool {
         !self.is_fenced(term)
     }
 }
 
 impl ReplicaFeed {
-    pub(crate) fn new(me: NodeId, replica: Arc<dyn Replica>, position: Position) -> Self {
+    pub(crate) fn new(me: NodeId, replica: Arc<dyn Replica>, position: ShardPosition) -> Self {
         Self {
             me,
             replica,
             leading: AtomicU64::new(0),
             fenced: AtomicU64::new(0),
             deposed: Notify::new(),
-            known: Mutex::new(Known {
+            state: Mutex::new(FeedState {
                 checkpointed: position.applied.map(|id| id.index),
                 position,
                 own_term: 0,
                 elected: None,
                 term: 0,
                 leader: None,
-                said: None,
+                last_reported: None,
             }),
         }
     }
@@ -141,16 +141,16 @@ impl ReplicaFeed {
         term <= self.fenced.load(Ordering::Acquire)
     }
 
-    pub(crate) fn position(&self) -> Position {
-        self.known.lock().position.clone()
+    pub(crate) fn position(&self) -> ShardPosition {
+        self.state.lock().position.clone()
     }
 
     /// The index that was applied last, and the last one that a durable checkpoint covers.
     pub(crate) fn progress(&self) -> (Option<u64>, Option<u64>) {
-        let known = self.known.lock();
+        let state = self.state.lock();
         (
-            known.position.applied.map(|id| id.index),
-            known.checkpointed,
+            state.position.applied.map(|id| id.index),
+            state.checkpointed,
         )
     }
 
@@ -161,86 +161,93 @@ impl ReplicaFeed {
         last: LogId,
         membership: Option<StoredMembership>,
     ) {
-        let mut known = self.known.lock();
+        let mut state = self.state.lock();
         self.replica.apply(entries);
-        known.position.applied = Some(last);
+        state.position.applied = Some(last);
         if let Some(membership) = membership {
-            known.position.membership = membership;
+            state.position.membership = membership;
         }
         let leader = last.committed_leader_id();
-        if leader.node_id == self.me && leader.term > known.own_term {
-            known.own_term = leader.term;
-            self.say(&mut known);
+        if leader.node_id == self.me && leader.term > state.own_term {
+            state.own_term = leader.term;
+            self.notify_replica(&mut state);
         }
     }
 
     /// Takes openraft's view of leadership: the term in which this node leads, if it does; the
     /// newest term, and who leads in it.
-    pub(crate) fn heard(&self, elected: Option<u64>, term: u64, leader: Option<NodeId>) {
-        let mut known = self.known.lock();
-        (known.elected, known.term, known.leader) = (elected, term, leader);
-        self.say(&mut known);
+    pub(crate) fn update_leadership(
+        &self,
+        elected: Option<u64>,
+        term: u64,
+        leader: Option<NodeId>,
+    ) {
+        let mut state = self.state.lock();
+        (state.elected, state.term, state.leader) = (elected, term, leader);
+        self.notify_replica(&mut state);
     }
 
     /// Proposes no more in this term.
     pub(crate) fn fence(&self, term: u64) {
-        let mut known = self.known.lock();
+        let mut state = self.state.lock();
         self.fenced.fetch_max(term, Ordering::AcqRel);
-        self.say(&mut known);
-        drop(known);
+        self.notify_replica(&mut state);
+        drop(state);
         self.deposed.notify_one();
     }
 
     /// Tells the replica about leadership if it has changed.
-    fn say(&self, known: &mut Known) {
-        let leads = known
+    fn notify_replica(&self, state: &mut FeedState) {
+        let leads = state
             .elected
-            .filter(|term| known.own_term == *term && !self.is_fenced(*term));
-        let now = match leads {
+            .filter(|term| state.own_term == *term && !self.is_fenced(*term));
+        let current = match leads {
             Some(term) => Leadership::Leading { term },
             None => Leadership::Following {
-                term: known.term,
-                leader: known.leader.filter(|leader| *leader != self.me),
+                term: state.term,
+                leader: state.leader.filter(|leader| *leader != self.me),
             },
         };
-        if known.said == Some(now) {
+        if state.last_reported == Some(current) {
             return;
         }
-        if let Some(Leadership::Leading { term: before }) = known.said {
+        if let Some(Leadership::Leading { term: before }) = state.last_reported {
             self.leading.store(0, Ordering::Release);
             // Entries still on their way to openraft must not be stored behind lost ones.
             self.fenced.fetch_max(before, Ordering::AcqRel);
-            if let Leadership::Leading { term } = now {
+            if let Leadership::Leading { term } = current {
                 self.replica
                     .leadership(Leadership::Following { term, leader: None });
             }
         }
-        if let Leadership::Leading { term } = now {
+        if let Leadership::Leading { term } = current {
             self.leading.store(term, Ordering::Release);
         }
-        known.said = Some(now);
-        self.replica.leadership(now);
+        state.last_reported = Some(current);
+        self.replica.leadership(current);
     }
 
     /// Begins a checkpoint of what was applied so far.
     pub(crate) fn checkpoint(
         &self,
     ) -> Result<(SnapshotMeta, BoxFuture<'static, Result<(), StorageError>>), Malformed> {
-        let known = self.known.lock();
-        let position = known.position.encode()?;
-        Ok((known.position.meta(), self.replica.checkpoint(position)))
+        let state = self.state.lock();
+        let position = state.position.encode()?;
+        Ok((state.position.meta(), self.replica.checkpoint(position)))
     }
 
     /// A checkpoint that covers this entry is durable.
     pub(crate) fn checkpointed(&self, last: Option<LogId>) {
-        let mut known = self.known.lock();
-        known.checkpointed = known.checkpointed.max(last.map(|id| id.index));
+        let mut state = self.state.lock();
+        state.checkpointed = state.checkpointed.max(last.map(|id| id.index));
     }
 
     /// Begins a view of what was applied so far.
-    pub(crate) fn view(&self) -> (SnapshotMeta, BoxFuture<'static, Result<Scan, StorageError>>) {
-        let known = self.known.lock();
-        (known.position.meta(), self.replica.view())
+    pub(crate) fn snapshot(
+        &self,
+    ) -> (SnapshotMeta, BoxFuture<'static, Result<Scan, StorageError>>) {
+        let state = self.state.lock();
+        (state.position.meta(), self.replica.snapshot())
     }
 
     /// Hands over records of another node's view.
@@ -249,7 +256,7 @@ impl ReplicaFeed {
         records: Vec<(Bytes, Bytes)>,
         first: bool,
     ) -> BoxFuture<'static, Result<(), StorageError>> {
-        let _in_order = self.known.lock();
+        let _in_order = self.state.lock();
         self.replica.stage(records, first)
     }
 
@@ -258,16 +265,16 @@ impl ReplicaFeed {
         &self,
         meta: &SnapshotMeta,
     ) -> Result<BoxFuture<'static, Result<(), StorageError>>, Malformed> {
-        let mut known = self.known.lock();
-        let position = Position::of_meta(meta);
+        let mut state = self.state.lock();
+        let position = ShardPosition::from_meta(meta);
         let bytes = position.encode()?;
-        known.position = position;
+        state.position = position;
         Ok(self.replica.install(bytes))
     }
 
     /// Has the state removed.
-    pub(crate) fn forget(&self) -> BoxFuture<'static, Result<(), StorageError>> {
-        self.replica.forget()
+    pub(crate) fn delete_state(&self) -> BoxFuture<'static, Result<(), StorageError>> {
+        self.replica.delete_state()
     }
 }
 
@@ -282,33 +289,33 @@ mod tests {
 
     /// Writes down what it is told.
     #[derive(Default)]
-    struct Listener(Mutex<Vec<String>>);
+    struct RecordingReplica(Mutex<Vec<String>>);
 
-    impl Listener {
-        fn note(&self, what: String) -> BoxFuture<'static, Result<(), StorageError>> {
-            self.0.lock().push(what);
+    impl RecordingReplica {
+        fn record(&self, call: String) -> BoxFuture<'static, Result<(), StorageError>> {
+            self.0.lock().push(call);
             async { Ok(()) }.boxed()
         }
 
-        fn heard(&self) -> Vec<String> {
+        fn take_calls(&self) -> Vec<String> {
             std::mem::take(&mut *self.0.lock())
         }
     }
 
-    impl Replica for Listener {
+    impl Replica for RecordingReplica {
         fn position(&self) -> Result<Option<Bytes>, StorageError> {
             Ok(None)
         }
 
         fn apply(&self, entries: Vec<Committed>) {
-            drop(self.note(format!("{} entries", entries.len())));
+            drop(self.record(format!("{} entries", entries.len())));
         }
 
         fn checkpoint(&self, _: Bytes) -> BoxFuture<'static, Result<(), StorageError>> {
-            self.note("checkpoint".into())
+            self.record("checkpoint".into())
         }
 
-        fn view(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
+        fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
             async { Err(StorageError::Closed) }.boxed()
         }
 
@@ -317,19 +324,19 @@ mod tests {
             _: Vec<(Bytes, Bytes)>,
             _: bool,
         ) -> BoxFuture<'static, Result<(), StorageError>> {
-            self.note("stage".into())
+            self.record("stage".into())
         }
 
         fn install(&self, _: Bytes) -> BoxFuture<'static, Result<(), StorageError>> {
-            self.note("install".into())
+            self.record("install".into())
         }
 
-        fn forget(&self) -> BoxFuture<'static, Result<(), StorageError>> {
-            self.note("forget".into())
+        fn delete_state(&self) -> BoxFuture<'static, Result<(), StorageError>> {
+            self.record("forget".into())
         }
 
         fn leadership(&self, leadership: Leadership) {
-            drop(self.note(match leadership {
+            drop(self.record(match leadership {
                 Leadership::Leading { term } => format!("lead {term}"),
                 Leadership::Following { term, leader } => {
                     format!("follow {:?} in {term}", leader.map(|node| node.0))
@@ -345,96 +352,99 @@ mod tests {
         }
     }
 
-    fn feed() -> (Arc<Listener>, ReplicaFeed) {
-        let listener = Arc::new(Listener::default());
-        let feed = ReplicaFeed::new(NodeId(1), listener.clone(), Position::default());
-        (listener, feed)
+    fn feed() -> (Arc<RecordingReplica>, ReplicaFeed) {
+        let recorder = Arc::new(RecordingReplica::default());
+        let feed = ReplicaFeed::new(NodeId(1), recorder.clone(), ShardPosition::default());
+        (recorder, feed)
     }
 
     #[test]
-    fn a_replica_leads_behind_its_first_entry_whichever_is_known_first() {
+    fn replica_leads_after_election_and_first_entry_in_either_order() {
         let own = LogId::new(leader(2, 1), 5);
-        let (listener, feed) = feed();
-        feed.heard(Some(2), 2, Some(NodeId(1)));
+        let (recorder, feed) = feed();
+        feed.update_leadership(Some(2), 2, Some(NodeId(1)));
         assert_eq!(
-            (feed.leading(), listener.heard()),
+            (feed.leading(), recorder.take_calls()),
             (None, vec!["follow None in 2".into()])
         );
         feed.apply(Vec::new(), own, None);
         assert_eq!(feed.leading(), Some(2));
-        assert_eq!(listener.heard(), ["0 entries", "lead 2"]);
+        assert_eq!(recorder.take_calls(), ["0 entries", "lead 2"]);
 
-        let (listener, feed) = self::feed();
+        let (recorder, feed) = self::feed();
         feed.apply(Vec::new(), own, None);
         assert_eq!(
             feed.leading(),
             None,
             "an entry of an earlier life proves nothing"
         );
-        feed.heard(Some(2), 2, Some(NodeId(1)));
+        feed.update_leadership(Some(2), 2, Some(NodeId(1)));
         assert_eq!(
-            listener.heard(),
+            recorder.take_calls(),
             ["0 entries", "follow None in 0", "lead 2"]
         );
-        feed.heard(Some(2), 2, Some(NodeId(1)));
-        assert_eq!(listener.heard(), [""; 0], "it is told once");
+        feed.update_leadership(Some(2), 2, Some(NodeId(1)));
+        assert_eq!(recorder.take_calls(), [""; 0], "it is told once");
         // Lost and won again between two looks.
-        feed.heard(Some(4), 4, Some(NodeId(1)));
+        feed.update_leadership(Some(4), 4, Some(NodeId(1)));
         assert_eq!(
-            (feed.leading(), listener.heard()),
+            (feed.leading(), recorder.take_calls()),
             (None, vec!["follow None in 4".into()])
         );
         feed.apply(Vec::new(), LogId::new(leader(4, 1), 9), None);
-        feed.heard(None, 5, Some(NodeId(3)));
+        feed.update_leadership(None, 5, Some(NodeId(3)));
         assert_eq!(
-            listener.heard(),
+            recorder.take_calls(),
             ["0 entries", "lead 4", "follow Some(3) in 5"]
         );
     }
 
     #[test]
-    fn a_fenced_term_takes_nothing_in_and_never_leads_again() {
-        let (listener, feed) = feed();
-        feed.heard(Some(2), 2, Some(NodeId(1)));
+    fn fenced_term_rejects_entries_and_never_leads_again() {
+        let (recorder, feed) = feed();
+        feed.update_leadership(Some(2), 2, Some(NodeId(1)));
         feed.apply(Vec::new(), LogId::new(leader(2, 1), 0), None);
-        assert!(feed.lets_in(2));
-        listener.heard();
+        assert!(feed.allows_term(2));
+        recorder.take_calls();
         feed.fence(2);
         assert_eq!(
-            (feed.leading(), listener.heard()),
+            (feed.leading(), recorder.take_calls()),
             (None, vec!["follow None in 2".into()])
         );
-        assert!(!feed.lets_in(2) && !feed.lets_in(1));
-        assert!(feed.lets_in(3), "a newer term");
-        feed.heard(Some(2), 2, Some(NodeId(1)));
+        assert!(!feed.allows_term(2) && !feed.allows_term(1));
+        assert!(feed.allows_term(3), "a newer term");
+        feed.update_leadership(Some(2), 2, Some(NodeId(1)));
         feed.apply(Vec::new(), LogId::new(leader(2, 1), 1), None);
         assert_eq!(
-            (feed.leading(), listener.heard()),
+            (feed.leading(), recorder.take_calls()),
             (None, vec!["0 entries".into()])
         );
         // A term that this node led in is fenced when it is lost.
-        feed.heard(Some(3), 3, Some(NodeId(1)));
+        feed.update_leadership(Some(3), 3, Some(NodeId(1)));
         feed.apply(Vec::new(), LogId::new(leader(3, 1), 2), None);
         assert_eq!(feed.leading(), Some(3));
-        feed.heard(None, 4, None);
-        assert!(!feed.lets_in(3));
+        feed.update_leadership(None, 4, None);
+        assert!(!feed.allows_term(3));
     }
 
     #[test]
-    fn positions_read_back_and_cuts_are_refused() {
+    fn position_round_trips_and_rejects_truncation() {
         let members: BTreeMap<_, _> = [(NodeId(1), Member::default())].into();
         let membership = Membership::new(vec![[NodeId(1)].into()], members).unwrap();
         let at = LogId::new(leader(2, 1), 7);
-        let position = Position {
+        let position = ShardPosition {
             applied: Some(LogId::new(leader(3, 2), 9)),
             membership: StoredMembership::new(Some(at), membership),
         };
         let bytes = position.encode().unwrap();
-        let back = Position::decode(&bytes).unwrap();
+        let back = ShardPosition::decode(&bytes).unwrap();
         assert_eq!(back.applied, position.applied);
         assert_eq!(back.membership, position.membership);
         for cut in 0..bytes.len() {
-            assert!(Position::decode(&bytes[..cut]).is_err(), "cut to {cut}");
+            assert!(
+                ShardPosition::decode(&bytes[..cut]).is_err(),
+                "cut to {cut}"
+            );
         }
     }
 }

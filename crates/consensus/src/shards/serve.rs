@@ -11,102 +11,105 @@ use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
 use warren_transport::{Frame, TrafficClass};
 
-use super::group::Group;
-use super::incoming::Part;
+use super::group::ShardGroup;
+use super::incoming::SnapshotPart;
 use crate::entry::{LogIdRecord, Malformed};
 use crate::log;
 use crate::raft::{Entry, LogId};
 use crate::serve_raft;
 use crate::wire::{
-    Answer, BulkForm, Candidacy, Group as Address, Reply, Request, unpack_entries,
-    unpack_sole_entry,
+    BulkFormat, Candidacy, GroupId as Address, Reply, ReplySender, Request, unpack_entries,
+    unpack_single_entry,
 };
 
 /// Serves a request to a shard's group.
-pub(crate) fn request(
-    find: impl FnOnce(ShardId) -> Option<Arc<Group>>,
+pub(crate) fn handle_request(
+    find: impl FnOnce(ShardId) -> Option<Arc<ShardGroup>>,
     from: NodeId,
     class: TrafficClass,
     frame: Frame,
-    answer: Answer,
+    reply_to: ReplySender,
 ) {
-    let (shard, form, request) = match Address::of_shard(&frame.head) {
+    let (shard, format, request) = match Address::decode_shard_head(&frame.head) {
         Ok(read) => read,
         Err(error) => {
             tracing::warn!(%from, ?class, %error, "a request to a shard cannot be read");
-            return answer.send(&Reply::Failed(error.to_string()));
+            return reply_to.send(&Reply::Failed(error.to_string()));
         }
     };
     match find(shard) {
-        Some(group) => group.serve(from, request, form, frame.bulk, answer),
-        None => answer.send(&Reply::Failed(format!(
+        Some(group) => group.serve(from, request, format, frame.bulk, reply_to),
+        None => reply_to.send(&Reply::Failed(format!(
             "shard {} does not run here",
             shard.0
         ))),
     }
 }
 
-impl Group {
+impl ShardGroup {
     fn serve(
         self: &Arc<Self>,
         from: NodeId,
         request: Request,
-        form: BulkForm,
+        format: BulkFormat,
         bulk: Bytes,
-        answer: Answer,
+        reply_to: ReplySender,
     ) {
         if self.ended.load(Ordering::Acquire) {
-            return answer.send(&Reply::Failed(format!(
+            return reply_to.send(&Reply::Failed(format!(
                 "the group of shard {} has stopped here",
                 self.shard.0
             )));
         }
-        if let Some(refusal) = self.editions.refusal(log::group_of(self.shard), &request) {
-            return answer.send(&refusal);
+        if let Some(refusal) = self
+            .generations
+            .refusal(log::group_of(self.shard), &request)
+        {
+            return reply_to.send(&refusal);
         }
         let spawn = |rest| drop(self.spawn(rest));
         // A leader that hands over counts on its lease no more.
         let may_vote =
             |candidacy: &Candidacy| candidacy.transfer || Instant::now() >= self.votes_from;
-        let (raft, following) = (self.raft.clone(), Arc::clone(&self.following));
+        let (raft, acker) = (self.raft.clone(), Arc::clone(&self.heartbeat_acker));
         match request {
             Request::Append {
                 vote,
                 previous,
                 committed,
-            } => match entries(previous, form, bulk) {
+            } => match decode_entries(previous, format, bulk) {
                 Ok(entries) => {
                     let rpc = serve_raft::append_request(vote, previous, committed, entries);
                     let group = Arc::clone(self);
                     let append = async move {
-                        let reply = serve_raft::append(raft, following, rpc).await;
-                        if is_to_leader(&reply) {
-                            group.silence.end();
+                        let reply = serve_raft::append(raft, acker, rpc).await;
+                        if accepts_leader(&reply) {
+                            group.leader_monitor.reset();
                         }
                         reply
                     };
-                    serve_raft::answer_in_order(append, answer, spawn);
+                    serve_raft::reply_in_order(append, reply_to, spawn);
                 }
-                Err(error) => answer.send(&Reply::Failed(error.to_string())),
+                Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
             Request::Vote(candidacy) | Request::PreVote(candidacy) if !may_vote(&candidacy) => {
-                answer.send(&Reply::Failed("it has started just now".into()))
+                reply_to.send(&Reply::Failed("it has started just now".into()))
             }
             Request::Vote(candidacy) | Request::PreVote(candidacy)
-                if candidacy.last.map(LogId::from) < self.had =>
+                if candidacy.last.map(LogId::from) < self.last_cleared =>
             {
-                answer.send(&Reply::Failed("the candidate lacks what was here".into()))
+                reply_to.send(&Reply::Failed("the candidate lacks what was here".into()))
             }
-            Request::Vote(candidacy) if !self.may_give_vote(&candidacy) => answer.send(
+            Request::Vote(candidacy) if !self.try_grant_vote(&candidacy) => reply_to.send(
                 &Reply::Failed("it has voted for another in this term".into()),
             ),
             Request::Vote(candidacy) => {
-                let vote = serve_raft::vote(raft, following, candidacy, false);
-                serve_raft::answer_in_order(vote, answer, spawn);
+                let vote = serve_raft::vote(raft, acker, candidacy, false);
+                serve_raft::reply_in_order(vote, reply_to, spawn);
             }
             Request::PreVote(candidacy) => {
-                let vote = serve_raft::vote(raft, following, candidacy, true);
-                serve_raft::answer_in_order(vote, answer, spawn);
+                let vote = serve_raft::vote(raft, acker, candidacy, true);
+                serve_raft::reply_in_order(vote, reply_to, spawn);
             }
             Request::Transfer {
                 from: vote,
@@ -114,71 +117,68 @@ impl Group {
                 last,
             } => {
                 let rpc = serve_raft::transfer_request(vote, to, last);
-                serve_raft::answer_in_order(
-                    serve_raft::transfer(raft, following, rpc),
-                    answer,
-                    spawn,
-                );
+                serve_raft::reply_in_order(serve_raft::transfer(raft, acker, rpc), reply_to, spawn);
             }
             Request::Snapshot {
                 transfer,
                 number,
                 end,
             } => {
-                let part = Part {
+                let part = SnapshotPart {
                     from,
                     transfer,
                     number,
                     end,
                     bulk,
                 };
-                self.take_part(part, answer);
+                self.handle_snapshot_part(part, reply_to);
             }
             Request::Propose { .. }
             | Request::Renew { .. }
             | Request::Release { .. }
             | Request::ReadIndex
             | Request::Probe
-            | Request::Promise { .. }
+            | Request::BootstrapPromise { .. }
             | Request::Join { .. }
-            | Request::ComeUp
-            | Request::Reaches => {
-                answer.send(&Reply::Failed("a shard's group has no such request".into()))
+            | Request::NodeUpCheck
+            | Request::Positions => {
+                reply_to.send(&Reply::Failed("a shard's group has no such request".into()))
             }
         }
     }
 }
 
-impl Group {
-    fn may_give_vote(&self, candidacy: &Candidacy) -> bool {
-        let (known, stands) = self.with_metrics(|now| {
-            let known = now.vote.leader_id;
-            let stands = now.state == ServerState::Candidate && known.node_id == self.me();
-            ((known.term, known.node_id), stands)
+impl ShardGroup {
+    fn try_grant_vote(&self, candidacy: &Candidacy) -> bool {
+        let (known, is_candidate) = self.with_metrics(|metrics| {
+            let known = metrics.vote.leader_id;
+            let is_candidate =
+                metrics.state == ServerState::Candidate && known.node_id == self.me();
+            ((known.term, known.node_id), is_candidate)
         });
         let candidate = (candidacy.vote.term, candidacy.vote.node);
-        self.ballot.lock().may_give(candidate, known, stands)
+        self.ballot.lock().try_grant(candidate, known, is_candidate)
     }
 }
 
 /// Whether an append was answered as the leader's that this node follows.
-fn is_to_leader(reply: &Reply) -> bool {
+fn accepts_leader(reply: &Reply) -> bool {
     matches!(
         reply,
         Reply::Appended | Reply::AppendedUpTo(_) | Reply::Conflict
     )
 }
 
-fn entries(
+fn decode_entries(
     previous: Option<LogIdRecord>,
-    form: BulkForm,
+    format: BulkFormat,
     bulk: Bytes,
 ) -> Result<Vec<Entry>, Malformed> {
-    match form {
-        BulkForm::Packed => unpack_entries(bulk),
-        BulkForm::Sole => {
+    match format {
+        BulkFormat::Packed => unpack_entries(bulk),
+        BulkFormat::Single => {
             let index = previous.map_or(0, |previous| previous.index + 1);
-            Ok(vec![unpack_sole_entry(index, &bulk)?])
+            Ok(vec![unpack_single_entry(index, &bulk)?])
         }
     }
 }

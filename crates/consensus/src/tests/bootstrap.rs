@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use warren_model::Command;
 
-use super::world::{DEADLINE, World, declared, eventually, has_queue, seeds};
+use super::world::{MetadataCluster, TIMEOUT, declare_ok, eventually, has_queue, seeds};
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_is_founded_only_when_all_are_there() {
-    let mut world = World::new();
+async fn bootstrap_waits_for_all_configured_nodes() {
+    let mut world = MetadataCluster::new();
     let all = seeds(&["a", "b", "c"]);
     for (at, name) in ["a", "b", "c"].into_iter().enumerate() {
         world.create(name, at as u64 + 1, &all);
@@ -35,8 +35,8 @@ async fn a_cluster_is_founded_only_when_all_are_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_are_configured_differently_found_nothing() {
-    let mut world = World::new();
+async fn differing_node_lists_prevent_bootstrap() {
+    let mut world = MetadataCluster::new();
     world.create("a", 1, &seeds(&["a", "b", "c"]));
     world.create("b", 2, &seeds(&["b", "c"]));
     world.create("c", 3, &seeds(&["a", "b", "c"]));
@@ -52,10 +52,10 @@ async fn nodes_that_are_configured_differently_found_nothing() {
 
 /// The node with the least name founds; having lost its data, it must not found again, not even when it starts first.
 #[tokio::test(start_paused = true)]
-async fn a_wiped_node_comes_back_as_another_and_founds_nothing() {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
+async fn wiped_node_rejoins_with_new_id_without_bootstrapping() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let cluster = world.at("a").status().cluster.unwrap();
-    declared(world.at("a"), "q").await;
+    declare_ok(world.at("a"), "q").await;
     for name in ["a", "b", "c"] {
         world.kill(name).await;
     }
@@ -85,47 +85,43 @@ async fn a_wiped_node_comes_back_as_another_and_founds_nothing() {
     );
     // The new identity counts: with it and one other there is a majority.
     world.kill("c").await;
-    declared(world.at("a"), "after").await;
+    declare_ok(world.at("a"), "after").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_no_member_joins_again_though_the_leader_that_it_knew_is_gone() {
-    let mut world = World::cluster(&["a", "b", "c", "d", "e"]).await;
+async fn removed_node_rejoins_after_leader_change() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c", "d", "e"]).await;
     let leader = world.leader().await;
     let away = if leader == "e" { "d" } else { "e" };
     world.kill(away).await;
     let node = world.id(away);
-    let member = |world: &World| {
+    let member = |world: &MetadataCluster| {
         let mut members = world.at(&leader).status().members.into_iter();
         members.find(|member| member.node == node)
     };
-    eventually("it is down", || member(&world).filter(|known| !known.up)).await;
+    eventually("it is down", || member(&world).filter(|record| !record.up)).await;
     let forgotten = Command::NodeForgotten { node };
-    world
-        .at(&leader)
-        .propose(forgotten, DEADLINE)
-        .await
-        .unwrap();
+    world.at(&leader).propose(forgotten, TIMEOUT).await.unwrap();
     eventually("it is removed", || member(&world).is_none().then_some(())).await;
-    declared(world.at(&leader), "q").await;
+    declare_ok(world.at(&leader), "q").await;
     world.kill(&leader).await;
     world.start(away).await;
-    assert!(world.at(away).wait_routable(DEADLINE).await);
+    assert!(world.at(away).wait_routable(TIMEOUT).await);
     assert!(has_queue(world.at(away), "q"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_disk_has_failed_stays_forgotten() {
-    let world = World::cluster(&["a", "b", "c"]).await;
+async fn forgotten_node_with_failed_disk_does_not_rejoin() {
+    let world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let leader = world.leader().await;
     let failed = if leader == "c" { "b" } else { "c" };
     let (leader, node) = (world.at(&leader), world.id(failed));
     let member = || leader.status().members.into_iter().find(|m| m.node == node);
     world.nodes[failed].disk.fail_syncs(1);
-    declared(leader, "q").await;
-    eventually("it is down", || member().filter(|known| !known.up)).await;
+    declare_ok(leader, "q").await;
+    eventually("it is down", || member().filter(|record| !record.up)).await;
     let forgotten = Command::NodeForgotten { node };
-    leader.propose(forgotten, DEADLINE).await.unwrap();
+    leader.propose(forgotten, TIMEOUT).await.unwrap();
     eventually("it is removed", || member().is_none().then_some(())).await;
     for _ in 0..100 {
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -134,9 +130,9 @@ async fn a_node_whose_disk_has_failed_stays_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_namesake_of_a_running_node_is_not_taken_in() {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
-    let mut impostor = World::new();
+async fn join_is_refused_while_node_with_same_name_is_up() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
+    let mut impostor = MetadataCluster::new();
     impostor.net = world.net.clone();
     impostor.create("b", 12, &seeds(&["a", "b", "c"]));
     impostor.start("b").await;
@@ -149,7 +145,7 @@ async fn a_namesake_of_a_running_node_is_not_taken_in() {
     assert_eq!(world.at("a").status().members.len(), 3);
     // Once the rightful one is gone for long, its name is free.
     world.kill("b").await;
-    assert!(impostor.at("b").wait_routable(DEADLINE).await);
+    assert!(impostor.at("b").wait_routable(TIMEOUT).await);
     eventually("it has replaced the other", || {
         let members = world.at("a").status().members;
         (members.len() == 3
@@ -162,8 +158,8 @@ async fn a_namesake_of_a_running_node_is_not_taken_in() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_of_two_clusters_refuse_each_other() {
-    let mut world = World::new();
+async fn peer_from_other_cluster_is_refused() {
+    let mut world = MetadataCluster::new();
     world.create("a", 1, &seeds(&["a"]));
     world.create("b", 2, &seeds(&["b"]));
     world.start("a").await;
@@ -176,15 +172,15 @@ async fn nodes_of_two_clusters_refuse_each_other() {
         incarnation: warren_model::Incarnation(1),
         address: "b:1".into(),
         version: 1,
-        level: warren_model::Level::NEWEST,
+        level: warren_model::FeatureLevel::NEWEST,
     };
     let refusal = world.at("a").admit(&stranger).unwrap_err();
     assert!(refusal.contains("belongs to cluster"), "{refusal}");
-    let kin = warren_transport::Hello {
+    let same_cluster = warren_transport::Hello {
         cluster: world.at("a").status().cluster,
         ..stranger.clone()
     };
-    assert_eq!(world.at("a").admit(&kin), Ok(()));
+    assert_eq!(world.at("a").admit(&same_cluster), Ok(()));
     assert_eq!(
         world.at("a").admit(&warren_transport::Hello {
             cluster: None,
@@ -196,7 +192,7 @@ async fn nodes_of_two_clusters_refuse_each_other() {
 
 #[tokio::test(start_paused = true)]
 async fn at_most_five_nodes_vote() {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     for (at, name) in ["d", "e", "f", "g"].into_iter().enumerate() {
         world.create(name, at as u64 + 4, &seeds(&["a", "b", "c"]));
         world.start(name).await;
@@ -210,7 +206,7 @@ async fn at_most_five_nodes_vote() {
     })
     .await;
     assert_eq!(members.len(), 7);
-    declared(world.at("g"), "q").await;
+    declare_ok(world.at("g"), "q").await;
     for (name, metadata) in world.running() {
         assert!(metadata.may_route() && has_queue(metadata, "q"), "{name}");
     }

@@ -7,20 +7,20 @@ use warren_model::Command;
 use warren_storage::Storage;
 use warren_storage::memory::Disk;
 
-use super::world::{DEADLINE, World, declared, eventually, has_queue, seeds};
-use crate::Standing;
+use super::world::{MetadataCluster, TIMEOUT, declare_ok, eventually, has_queue, seeds};
+use crate::RollbackStatus;
 
 /// After this an edition has been told that covers all that was written before.
-const TOLD: Duration = Duration::from_millis(1200);
+const GENERATION_REPORTED: Duration = Duration::from_millis(1200);
 /// After this the others have noticed that a node is gone, and may be linked with it again.
-const NOTICED: Duration = Duration::from_millis(500);
+const LINK_LOSS_NOTICED: Duration = Duration::from_millis(500);
 /// A node that waits for nobody knows within this whether it may take part.
 const SOON: Duration = Duration::from_millis(200);
 /// How long a node that may know more is waited for.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-impl World {
+impl MetadataCluster {
     fn copy(&self, name: &str) -> Disk {
         self.nodes[name].disk.copy()
     }
@@ -29,22 +29,22 @@ impl World {
     async fn restore(&mut self, name: &str, disk: Disk) {
         if self.nodes[name].running.is_some() {
             self.power_off(name).await;
-            tokio::time::sleep(NOTICED).await;
+            tokio::time::sleep(LINK_LOSS_NOTICED).await;
         }
         self.nodes.get_mut(name).unwrap().disk = disk;
         self.start(name).await;
     }
 
-    async fn takes_part(&self, name: &str) {
+    async fn wait_participating(&self, name: &str) {
         eventually("it takes part", || {
-            (self.at(name).standing() == Standing::TakesPart).then_some(())
+            (self.at(name).rollback_status() == RollbackStatus::Participating).then_some(())
         })
         .await;
     }
 
-    async fn is_older(&self, name: &str, late: bool) {
+    async fn wait_rolled_back(&self, name: &str, late: bool) {
         eventually("it knows that its data is older", || {
-            (self.at(name).standing() == Standing::Older { late }).then_some(())
+            (self.at(name).rollback_status() == RollbackStatus::RolledBack { late }).then_some(())
         })
         .await;
     }
@@ -57,28 +57,28 @@ impl World {
 
 /// The node, a leader or not, notices at once, and promises nothing, whatever the others ask of it.
 #[tokio::test(start_paused = true)]
-async fn a_node_on_an_older_copy_takes_part_in_nothing() {
+async fn rolled_back_node_does_not_participate() {
     for victim in NAMES {
-        let mut world = World::cluster(&NAMES).await;
-        declared(world.at("a"), "before").await;
+        let mut world = MetadataCluster::cluster(&NAMES).await;
+        declare_ok(world.at("a"), "before").await;
         let copy = world.copy(victim);
-        declared(world.at("a"), "after").await;
-        tokio::time::sleep(TOLD).await;
+        declare_ok(world.at("a"), "after").await;
+        tokio::time::sleep(GENERATION_REPORTED).await;
         let cluster = world.at(victim).status().applied_index;
         world.restore(victim, copy).await;
         let since = Instant::now();
-        let older = Standing::Older { late: false };
+        let older = RollbackStatus::RolledBack { late: false };
         eventually("it notices", || {
-            (world.at(victim).standing() == older).then_some(())
+            (world.at(victim).rollback_status() == older).then_some(())
         })
         .await;
         assert!(since.elapsed() < Duration::from_millis(50));
         let others = world.others(victim);
         let leader = world.leader_among(&others).await;
-        declared(world.at(&leader), "later").await;
+        declare_ok(world.at(&leader), "later").await;
         // Without its vote there is no majority any more.
         world.power_off(&leader).await;
-        tokio::time::sleep(DEADLINE).await;
+        tokio::time::sleep(TIMEOUT).await;
         let last = others.iter().find(|name| **name != leader).unwrap();
         assert!(!world.at(last).may_route() && !world.at(victim).may_route());
         let status = world.at(victim).status();
@@ -86,7 +86,7 @@ async fn a_node_on_an_older_copy_takes_part_in_nothing() {
         assert!(!has_queue(world.at(victim), "after"));
         world.start(&leader).await;
         for name in &others {
-            assert!(world.at(name).wait_routable(DEADLINE).await);
+            assert!(world.at(name).wait_routable(TIMEOUT).await);
             assert!(has_queue(world.at(name), "later"));
         }
     }
@@ -94,12 +94,12 @@ async fn a_node_on_an_older_copy_takes_part_in_nothing() {
 
 /// Copies that were made at one moment know nothing of each other that they lack.
 #[tokio::test(start_paused = true)]
-async fn a_cluster_is_restored_from_copies_of_one_moment() {
-    let mut world = World::cluster(&NAMES).await;
-    declared(world.at("a"), "before").await;
+async fn cluster_restores_from_simultaneous_backups() {
+    let mut world = MetadataCluster::cluster(&NAMES).await;
+    declare_ok(world.at("a"), "before").await;
     let copies = NAMES.map(|name| world.copy(name));
-    declared(world.at("a"), "after").await;
-    tokio::time::sleep(TOLD).await;
+    declare_ok(world.at("a"), "after").await;
+    tokio::time::sleep(GENERATION_REPORTED).await;
     for name in NAMES {
         world.power_off(name).await;
     }
@@ -110,19 +110,19 @@ async fn a_cluster_is_restored_from_copies_of_one_moment() {
     for name in NAMES {
         assert!(has_queue(world.at(name), "before") && !has_queue(world.at(name), "after"));
     }
-    declared(world.at("c"), "now").await;
+    declare_ok(world.at("c"), "now").await;
     world.assert_equal().await;
 }
 
 /// Two copies of one moment are a majority, and serve until the third node tells them otherwise.
 #[tokio::test(start_paused = true)]
-async fn copies_that_have_taken_part_stay_older_after_their_next_start() {
-    let mut world = World::cluster(&NAMES).await;
-    declared(world.at("a"), "before").await;
+async fn late_detected_rollback_persists_across_restart() {
+    let mut world = MetadataCluster::cluster(&NAMES).await;
+    declare_ok(world.at("a"), "before").await;
     let copies = ["a", "b"].map(|name| (name, world.copy(name)));
-    declared(world.at("a"), "after").await;
-    tokio::time::sleep(TOLD).await;
-    let log_of_c = |world: &World| {
+    declare_ok(world.at("a"), "after").await;
+    tokio::time::sleep(GENERATION_REPORTED).await;
+    let log_of_c = |world: &MetadataCluster| {
         let bounds = world.copy("c").open().log().bounds(0).unwrap();
         (world.at("c").status().term, bounds.last)
     };
@@ -135,21 +135,21 @@ async fn copies_that_have_taken_part_stay_older_after_their_next_start() {
     }
     world.all_routable().await;
     for name in ["instead", "and", "more"] {
-        declared(world.at("a"), name).await;
+        declare_ok(world.at("a"), name).await;
     }
-    tokio::time::sleep(TOLD).await;
+    tokio::time::sleep(GENERATION_REPORTED).await;
     world.start("c").await;
     for name in ["a", "b"] {
-        world.is_older(name, true).await;
-        world.at(name).take_back_editions().await.unwrap();
+        world.wait_rolled_back(name, true).await;
+        world.at(name).revert_generations().await.unwrap();
     }
     // Their leader's heartbeats go on until it is started again.
-    tokio::time::sleep(NOTICED).await;
+    tokio::time::sleep(LINK_LOSS_NOTICED).await;
     for name in ["a", "b"] {
         world.power_off(name).await;
-        tokio::time::sleep(NOTICED).await;
+        tokio::time::sleep(LINK_LOSS_NOTICED).await;
         world.start(name).await;
-        world.is_older(name, false).await;
+        world.wait_rolled_back(name, false).await;
     }
     assert_eq!(log_of_c(&world), newer);
 }
@@ -157,21 +157,21 @@ async fn copies_that_have_taken_part_stay_older_after_their_next_start() {
 /// Two of three that all lost their power at once need not wait for the third: they were in touch
 /// until the end.
 #[tokio::test(start_paused = true)]
-async fn whoever_was_in_touch_is_enough() {
-    let mut world = World::cluster(&NAMES).await;
+async fn restart_needs_only_one_recently_connected_peer() {
+    let mut world = MetadataCluster::cluster(&NAMES).await;
     for (round, away) in NAMES.into_iter().enumerate() {
-        declared(world.at("a"), &format!("q{round}")).await;
-        tokio::time::sleep(TOLD).await;
+        declare_ok(world.at("a"), &format!("q{round}")).await;
+        tokio::time::sleep(GENERATION_REPORTED).await;
         for name in NAMES {
             world.power_off(name).await;
         }
-        tokio::time::sleep(NOTICED).await;
+        tokio::time::sleep(LINK_LOSS_NOTICED).await;
         let since = Instant::now();
         for name in world.others(away) {
             world.start(&name).await;
         }
         for name in world.others(away) {
-            world.takes_part(&name).await;
+            world.wait_participating(&name).await;
         }
         assert!(since.elapsed() < SOON, "{:?}", since.elapsed());
         world.all_routable().await;
@@ -183,12 +183,12 @@ async fn whoever_was_in_touch_is_enough() {
 /// A node that was away while the others went on cannot say whether one of them has everything; who
 /// can is waited for, but not for ever.
 #[tokio::test(start_paused = true)]
-async fn who_may_know_more_is_waited_for_a_while() {
-    let mut world = World::cluster(&NAMES).await;
+async fn better_informed_peer_is_awaited_until_timeout() {
+    let mut world = MetadataCluster::cluster(&NAMES).await;
     world.power_off("c").await;
     for round in 0..4 {
-        declared(world.at("a"), &format!("q{round}")).await;
-        tokio::time::sleep(TOLD).await;
+        declare_ok(world.at("a"), &format!("q{round}")).await;
+        tokio::time::sleep(GENERATION_REPORTED).await;
     }
     let copy = world.copy("b");
     world.power_off("a").await;
@@ -197,7 +197,7 @@ async fn who_may_know_more_is_waited_for_a_while() {
     world.start("c").await;
     world.restore("b", copy).await;
     world.all_routable().await;
-    assert!(since.elapsed() >= PATIENCE, "{:?}", since.elapsed());
+    assert!(since.elapsed() >= REPORT_TIMEOUT, "{:?}", since.elapsed());
     world.start("a").await;
     world.all_routable().await;
     assert!(has_queue(world.at("c"), "q3"));
@@ -206,16 +206,17 @@ async fn who_may_know_more_is_waited_for_a_while() {
 
 /// Of two, neither goes on without the other: it takes part again, and is sent what it has lost.
 #[tokio::test(start_paused = true)]
-async fn a_loss_that_is_accepted_is_made_good_by_the_other_one() {
+async fn accepted_loss_is_repaired_from_peer() {
     for victim in ["a", "b"] {
-        let mut world = World::cluster(&["a", "b"]).await;
-        declared(world.at("a"), "before").await;
+        let mut world = MetadataCluster::cluster(&["a", "b"]).await;
+        declare_ok(world.at("a"), "before").await;
         let copy = world.copy(victim);
-        declared(world.at("a"), "after").await;
-        tokio::time::sleep(TOLD).await;
+        declare_ok(world.at("a"), "after").await;
+        tokio::time::sleep(GENERATION_REPORTED).await;
         world.restore(victim, copy).await;
         eventually("it notices", || {
-            (world.at(victim).standing() == Standing::Older { late: false }).then_some(())
+            (world.at(victim).rollback_status() == RollbackStatus::RolledBack { late: false })
+                .then_some(())
         })
         .await;
         assert!(world.at(victim).accept_loss().await.unwrap().is_some());
@@ -223,7 +224,7 @@ async fn a_loss_that_is_accepted_is_made_good_by_the_other_one() {
         world.start(victim).await;
         world.all_routable().await;
         assert!(has_queue(world.at(victim), "after"));
-        declared(world.at(victim), "later").await;
+        declare_ok(world.at(victim), "later").await;
         world.assert_equal().await;
     }
 }
@@ -231,39 +232,39 @@ async fn a_loss_that_is_accepted_is_made_good_by_the_other_one() {
 /// A restart in order, of one node after the other and with one of them away, costs no time to
 /// speak of.
 #[tokio::test(start_paused = true)]
-async fn a_restart_waits_for_nobody_who_is_away() {
-    let mut world = World::cluster(&NAMES).await;
+async fn rolling_restart_does_not_wait_for_absent_node() {
+    let mut world = MetadataCluster::cluster(&NAMES).await;
     for away in [None, Some("c")] {
         if let Some(away) = away {
             world.kill(away).await;
         }
         for name in ["a", "b", "a"] {
-            declared(world.at(name), &format!("{away:?} {name}")).await;
+            declare_ok(world.at(name), &format!("{away:?} {name}")).await;
             world.shutdown(name).await;
-            tokio::time::sleep(TOLD).await;
+            tokio::time::sleep(GENERATION_REPORTED).await;
             let since = Instant::now();
             world.start(name).await;
-            world.takes_part(name).await;
+            world.wait_participating(name).await;
             assert!(since.elapsed() < SOON, "{:?}", since.elapsed());
             world.all_routable().await;
         }
     }
 }
 
-impl World {
+impl MetadataCluster {
     /// Puts a copy back that the node knows for one.
-    async fn restore_known(&mut self, name: &str, disk: Disk) {
+    async fn restore_flagged(&mut self, name: &str, disk: Disk) {
         self.nodes.get_mut(name).unwrap().may_be_copy = true;
         self.restore(name, disk).await;
     }
 
     /// A cluster whose leader, first follower and second follower are returned. The second one is
     /// off, and so has nothing of what follows.
-    async fn without_a_follower() -> (Self, [String; 3]) {
-        let mut world = World::cluster(&NAMES).await;
+    async fn with_one_follower_down() -> (Self, [String; 3]) {
+        let mut world = MetadataCluster::cluster(&NAMES).await;
         let leader = world.leader().await;
         let [first, second] = world.others(&leader).try_into().unwrap();
-        tokio::time::sleep(TOLD).await;
+        tokio::time::sleep(GENERATION_REPORTED).await;
         world.shutdown(&second).await;
         (world, [leader, first, second])
     }
@@ -271,74 +272,75 @@ impl World {
 
 /// To the two that are there it is as if the power had gone when the copy was made.
 #[tokio::test(start_paused = true)]
-async fn a_known_copy_waits_for_its_only_witness_however_long() {
-    let (mut world, [victim, witness, other]) = World::without_a_follower().await;
+async fn flagged_backup_waits_indefinitely_for_absent_peer() {
+    let (mut world, [victim, informed, other]) = MetadataCluster::with_one_follower_down().await;
     let copy = world.copy(&victim);
-    declared(world.at(&victim), "after").await;
-    tokio::time::sleep(TOLD).await;
-    world.power_off(&witness).await;
-    world.restore_known(&victim, copy).await;
+    declare_ok(world.at(&victim), "after").await;
+    tokio::time::sleep(GENERATION_REPORTED).await;
+    world.power_off(&informed).await;
+    world.restore_flagged(&victim, copy).await;
     world.start(&other).await;
-    assert!(!world.at(&other).wait_routable(PATIENCE * 20).await);
-    assert_eq!(world.at(&victim).awaited(), [witness.as_str()]);
-    world.start(&witness).await;
-    world.is_older(&victim, false).await;
-    assert!(world.at(&other).wait_routable(DEADLINE).await);
+    assert!(!world.at(&other).wait_routable(REPORT_TIMEOUT * 20).await);
+    assert_eq!(world.at(&victim).awaited_peers(), [informed.as_str()]);
+    world.start(&informed).await;
+    world.wait_rolled_back(&victim, false).await;
+    assert!(world.at(&other).wait_routable(TIMEOUT).await);
     assert!(has_queue(world.at(&other), "after"));
 }
 
 /// No edition shows what this copy lacks. The node that has it is linked with the copy alone, and
 /// would be outvoted by that and the third.
 #[tokio::test(start_paused = true)]
-async fn a_known_copy_of_the_last_moment_helps_nobody_to_lead_who_lacks_what_it_had() {
+async fn flagged_recent_backup_does_not_elect_stale_candidate() {
     for victim_leads in [true, false] {
-        let (mut world, [leader, follower, other]) = World::without_a_follower().await;
-        let (victim, witness) = match victim_leads {
+        let (mut world, [leader, follower, other]) =
+            MetadataCluster::with_one_follower_down().await;
+        let (victim, informed) = match victim_leads {
             true => (leader, follower),
             false => (follower, leader),
         };
-        tokio::time::sleep(TOLD).await;
+        tokio::time::sleep(GENERATION_REPORTED).await;
         // An edition is counted for this one, and the next only half a second later.
-        declared(world.at(&victim), "before").await;
+        declare_ok(world.at(&victim), "before").await;
         tokio::time::sleep(SOON / 2).await;
         let copy = world.copy(&victim);
-        declared(world.at(&victim), "after").await;
+        declare_ok(world.at(&victim), "after").await;
         world.power_off(&victim).await;
-        world.power_off(&witness).await;
-        tokio::time::sleep(NOTICED).await;
-        world.net.cut(world.id(&witness), world.id(&other));
-        world.restore_known(&victim, copy).await;
+        world.power_off(&informed).await;
+        tokio::time::sleep(LINK_LOSS_NOTICED).await;
+        world.net.cut(world.id(&informed), world.id(&other));
+        world.restore_flagged(&victim, copy).await;
         // It answers, and is gone before it can stand for election.
-        world.start(&witness).await;
+        world.start(&informed).await;
         world.start(&other).await;
-        world.takes_part(&victim).await;
-        world.power_off(&witness).await;
-        assert!(!world.at(&other).wait_routable(DEADLINE).await);
-        let is_whole = tokio::time::timeout(SOON, world.at(&victim).data_is_whole()).await;
-        assert!(is_whole.is_err());
+        world.wait_participating(&victim).await;
+        world.power_off(&informed).await;
+        assert!(!world.at(&other).wait_routable(TIMEOUT).await);
+        let complete = tokio::time::timeout(SOON, world.at(&victim).wait_data_complete()).await;
+        assert!(complete.is_err());
 
         world.net.heal();
-        world.start(&witness).await;
+        world.start(&informed).await;
         world.all_routable().await;
         assert!(NAMES.iter().all(|name| has_queue(world.at(name), "after")));
-        let is_whole = tokio::time::timeout(DEADLINE, world.at(&victim).data_is_whole()).await;
-        assert!(is_whole.is_ok());
+        let complete = tokio::time::timeout(TIMEOUT, world.at(&victim).wait_data_complete()).await;
+        assert!(complete.is_ok());
     }
 }
 
 /// The way out where the awaited node is lost for good.
 #[tokio::test(start_paused = true)]
-async fn known_copies_go_on_when_an_empty_node_has_the_name_of_the_third() {
-    let mut world = World::cluster(&NAMES).await;
-    declared(world.at("a"), "before").await;
+async fn flagged_backups_resume_when_empty_node_replaces_lost_peer() {
+    let mut world = MetadataCluster::cluster(&NAMES).await;
+    declare_ok(world.at("a"), "before").await;
     let copies = ["a", "b"].map(|name| (name, world.copy(name)));
     for name in NAMES {
         world.power_off(name).await;
     }
     for (name, copy) in copies {
-        world.restore_known(name, copy).await;
+        world.restore_flagged(name, copy).await;
     }
-    assert!(!world.at("a").wait_routable(PATIENCE * 20).await);
+    assert!(!world.at("a").wait_routable(REPORT_TIMEOUT * 20).await);
 
     world.create("c", 9, &seeds(&NAMES));
     world.start("c").await;
@@ -348,19 +350,19 @@ async fn known_copies_go_on_when_an_empty_node_has_the_name_of_the_third() {
 
 /// Its own data still names the node.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_forgotten_meanwhile_is_not_awaited() {
-    let mut world = World::cluster(&["a", "b", "c", "d", "e"]).await;
+async fn flagged_backup_does_not_await_forgotten_node() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c", "d", "e"]).await;
     world.shutdown("a").await;
     world.shutdown("e").await;
     let (copy, node) = (world.copy("a"), world.id("e"));
     let forget = world
         .at("b")
-        .propose(Command::NodeForgotten { node }, DEADLINE);
+        .propose(Command::NodeForgotten { node }, TIMEOUT);
     forget.await.unwrap();
     eventually("it is no member", || {
         (world.at("b").status().members.len() == 4).then_some(())
     })
     .await;
-    world.restore_known("a", copy).await;
-    world.takes_part("a").await;
+    world.restore_flagged("a", copy).await;
+    world.wait_participating("a").await;
 }

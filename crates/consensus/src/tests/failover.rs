@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::world::{DEADLINE, World, declared, eventually, has_queue};
+use super::world::{MetadataCluster, TIMEOUT, declare_ok, eventually, has_queue};
 
 #[tokio::test(start_paused = true)]
-async fn another_node_leads_when_the_leader_dies() {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
+async fn successor_is_elected_when_leader_dies() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let leader = world.leader().await;
-    declared(world.at(&leader), "before").await;
+    declare_ok(world.at(&leader), "before").await;
     let old = world.id(&leader);
     world.kill(&leader).await;
     let other = world
@@ -19,7 +19,7 @@ async fn another_node_leads_when_the_leader_dies() {
         .find(|name| *name != leader)
         .unwrap();
     let began = Instant::now();
-    declared(world.at(&other), "after").await;
+    declare_ok(world.at(&other), "after").await;
     assert!(
         began.elapsed() < Duration::from_secs(5),
         "{:?}",
@@ -31,19 +31,19 @@ async fn another_node_leads_when_the_leader_dies() {
     })
     .await;
     world.start(&leader).await;
-    assert!(world.at(&leader).wait_routable(DEADLINE).await);
+    assert!(world.at(&leader).wait_routable(TIMEOUT).await);
     assert!(has_queue(world.at(&leader), "before") && has_queue(world.at(&leader), "after"));
     eventually("it is up again", || {
-        let known = world.at(&other).table().read().node(old).cloned().unwrap();
-        (known.up && known.incarnation.0 == 2).then_some(())
+        let record = world.at(&other).table().read().node(old).cloned().unwrap();
+        (record.up && record.incarnation.0 == 2).then_some(())
     })
     .await;
     world.assert_equal().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_leaves_is_not_waited_for() {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
+async fn graceful_leader_shutdown_causes_no_delay() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     for _ in 0..2 {
         let leader = world.leader().await;
         let old = world.id(&leader);
@@ -64,7 +64,7 @@ async fn a_leader_that_leaves_is_not_waited_for() {
             "it is marked down at once"
         );
         let began = Instant::now();
-        declared(world.at(&other), &format!("after {leader}")).await;
+        declare_ok(world.at(&other), &format!("after {leader}")).await;
         assert!(
             began.elapsed() < Duration::from_millis(200),
             "a declare took {:?}",

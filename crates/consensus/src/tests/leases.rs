@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use warren_model::NodeId;
 
-use super::world::{DEADLINE, World, declare, declared, eventually, has_queue};
+use super::world::{MetadataCluster, TIMEOUT, declare, declare_ok, eventually, has_queue};
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_cut_off_stops_routing_before_another_answers() {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
+async fn partitioned_leader_stops_routing_before_successor_acks() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     for round in 0..5 {
         let old = world.leader().await;
         let other = world.names().into_iter().find(|name| *name != old).unwrap();
         world.isolate(&old);
         let queue = format!("q{round}");
-        let answer = tokio::spawn(world.at(&other).propose(declare(&queue), DEADLINE));
+        let proposal = tokio::spawn(world.at(&other).propose(declare(&queue), TIMEOUT));
         let mut routed_until = None;
-        while !answer.is_finished() {
+        while !proposal.is_finished() {
             if world.at(&old).may_route() {
                 assert!(!has_queue(world.at(&old), &queue));
                 routed_until = Some(tokio::time::Instant::now());
@@ -31,8 +31,8 @@ async fn a_leader_that_is_cut_off_stops_routing_before_another_answers() {
             routed_until.is_some(),
             "it routed for a while after the cut"
         );
-        answer.await.unwrap().unwrap();
-        assert!(world.at(&other).wait_routable(DEADLINE).await);
+        proposal.await.unwrap().unwrap();
+        assert!(world.at(&other).wait_routable(TIMEOUT).await);
         assert_ne!(world.at(&other).status().leader, Some(world.id(&old)));
         world.net.heal();
         world.revive().await;
@@ -42,12 +42,12 @@ async fn a_leader_that_is_cut_off_stops_routing_before_another_answers() {
 
 /// At every instant: whoever may route has applied everything that was answered anywhere. Nodes are cut off in turn.
 #[tokio::test(start_paused = true)]
-async fn whoever_may_route_knows_everything_answered() {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
-    let answered = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
+async fn routing_nodes_have_all_acked_changes() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
+    let acked = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
     let mut tasks = Vec::new();
     for (name, metadata) in world.running() {
-        let (name, metadata, answered) = (name.clone(), metadata.clone(), answered.clone());
+        let (name, metadata, acked) = (name.clone(), metadata.clone(), acked.clone());
         tasks.push(tokio::spawn(async move {
             let mut count = 0u32;
             for n in 0..400 {
@@ -55,7 +55,7 @@ async fn whoever_may_route_knows_everything_answered() {
                     .propose(declare(&format!("{name}{n}")), Duration::from_secs(1))
                     .await
                 {
-                    answered.fetch_max(proposed.index, std::sync::atomic::Ordering::SeqCst);
+                    acked.fetch_max(proposed.index, std::sync::atomic::Ordering::SeqCst);
                     count += 1;
                 }
             }
@@ -80,7 +80,7 @@ async fn whoever_may_route_knows_everything_answered() {
             }
         }
         // Read first: what is answered later need not be known yet.
-        let known = answered.load(std::sync::atomic::Ordering::SeqCst);
+        let known = acked.load(std::sync::atomic::Ordering::SeqCst);
         for (name, metadata) in world.running() {
             if metadata.may_route() {
                 assert!(
@@ -106,8 +106,8 @@ async fn whoever_may_route_knows_everything_answered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_lags_holds_answers_back_but_not_the_cluster() {
-    let world = World::cluster(&["a", "b", "c"]).await;
+async fn lagging_node_delays_acks_only_until_lease_expires() {
+    let world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let leader = world.leader().await;
     let lagging = world
         .names()
@@ -119,18 +119,18 @@ async fn a_node_that_lags_holds_answers_back_but_not_the_cluster() {
         .slow_down(world.id(&lagging), Duration::from_millis(50));
     for n in 0..20 {
         let queue = format!("q{n}");
-        declared(world.at(&leader), &queue).await;
+        declare_ok(world.at(&leader), &queue).await;
         assert!(has_queue(world.at(&lagging), &queue));
     }
     // Cut off, it is waited for once, until its lease has run out.
     world.isolate(&lagging);
     let began = tokio::time::Instant::now();
-    declared(world.at(&leader), "first").await;
+    declare_ok(world.at(&leader), "first").await;
     let waited = began.elapsed();
     assert!(!world.at(&lagging).may_route());
     assert!(waited < Duration::from_secs(2), "{waited:?}");
     let began = tokio::time::Instant::now();
-    declared(world.at(&leader), "second").await;
+    declare_ok(world.at(&leader), "second").await;
     assert!(
         began.elapsed() < Duration::from_millis(100),
         "{:?}",
@@ -138,21 +138,21 @@ async fn a_node_that_lags_holds_answers_back_but_not_the_cluster() {
     );
     // It routes again only with everything applied.
     world.net.heal();
-    assert!(world.at(&lagging).wait_routable(DEADLINE).await);
+    assert!(world.at(&lagging).wait_routable(TIMEOUT).await);
     assert!(has_queue(world.at(&lagging), "second"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_silent_for_long_is_marked_down_and_comes_up_again() {
-    let world = World::cluster(&["a", "b", "c"]).await;
+async fn unresponsive_node_is_marked_down_and_recovers() {
+    let world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let leader = world.leader().await;
-    let silent = world
+    let unresponsive = world
         .names()
         .into_iter()
         .find(|name| *name != leader)
         .unwrap();
-    let (id, metadata) = (world.id(&silent), world.at(&silent).clone());
-    world.isolate(&silent);
+    let (id, metadata) = (world.id(&unresponsive), world.at(&unresponsive).clone());
+    world.isolate(&unresponsive);
     eventually("it is marked down", || {
         (!world.at(&leader).table().read().node(id).unwrap().up).then_some(())
     })
@@ -171,13 +171,13 @@ async fn a_node_that_is_silent_for_long_is_marked_down_and_comes_up_again() {
     })
     .await;
     eventually("it knows", || (!metadata.is_marked_down()).then_some(())).await;
-    assert!(metadata.wait_routable(DEADLINE).await);
+    assert!(metadata.wait_routable(TIMEOUT).await);
 }
 
 /// A leader that is cut off hears of nobody; it must not take that for everybody's end.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_was_cut_off_marks_nobody_down() {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
+async fn partitioned_leader_marks_no_node_down() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let old = world.leader().await;
     world.isolate(&old);
     tokio::time::sleep(Duration::from_secs(8)).await;
@@ -205,8 +205,8 @@ async fn a_leader_that_was_cut_off_marks_nobody_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_barrier_shows_what_was_answered_before() {
-    let world = World::cluster(&["a", "b", "c"]).await;
+async fn barrier_waits_for_acked_changes() {
+    let world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let leader = world.leader().await;
     let cut = world
         .names()
@@ -214,7 +214,7 @@ async fn a_barrier_shows_what_was_answered_before() {
         .find(|name| *name != leader)
         .unwrap();
     world.isolate(&cut);
-    declared(world.at(&leader), "q").await;
+    declare_ok(world.at(&leader), "q").await;
     assert!(
         world
             .at(&cut)
@@ -224,7 +224,7 @@ async fn a_barrier_shows_what_was_answered_before() {
         "cut off, it can know nothing"
     );
     world.net.heal();
-    let index = world.at(&cut).barrier(DEADLINE).await.unwrap();
+    let index = world.at(&cut).barrier(TIMEOUT).await.unwrap();
     assert!(has_queue(world.at(&cut), "q"));
     assert!(world.at(&cut).table().version() >= index);
 }

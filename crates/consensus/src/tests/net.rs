@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use warren_model::{Incarnation, Level, NodeId};
+use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_transport::{Frame, Hello, PeerAddress, RequestError, TrafficClass};
 
 use crate::Metadata;
-use crate::wire::{Answer, Wire};
+use crate::wire::{ReplySender, Wire};
 
 const LATENCY: Duration = Duration::from_micros(500);
 /// After so long a cut link is noticed.
@@ -57,7 +57,7 @@ fn pair(a: NodeId, b: NodeId) -> (NodeId, NodeId) {
 impl Net {
     /// Adds a node that is started on the returned wire.
     pub(crate) fn wire(self: &Arc<Self>, me: NodeId) -> Arc<dyn Wire> {
-        Arc::new(End {
+        Arc::new(Endpoint {
             net: Arc::clone(self),
             me,
         })
@@ -68,7 +68,7 @@ impl Net {
         id: NodeId,
         name: &str,
         incarnation: Incarnation,
-        knows: Level,
+        max_level: FeatureLevel,
         seeds: &[PeerAddress],
         metadata: &Metadata,
     ) {
@@ -79,7 +79,7 @@ impl Net {
             incarnation,
             address: format!("{name}:1"),
             version: 1,
-            level: knows,
+            level: max_level,
         };
         let peers = seeds.iter().map(|peer| peer.name.clone()).collect();
         self.state.lock().nodes.insert(
@@ -100,13 +100,13 @@ impl Net {
             state.nodes.keys().copied().collect()
         };
         for other in others {
-            self.lose(pair(id, other));
+            self.schedule_link_loss(pair(id, other));
         }
     }
 
     pub(crate) fn cut(self: &Arc<Self>, a: NodeId, b: NodeId) {
         self.state.lock().cut.insert(pair(a, b));
-        self.lose(pair(a, b));
+        self.schedule_link_loss(pair(a, b));
     }
 
     pub(crate) fn heal(self: &Arc<Self>) {
@@ -119,7 +119,7 @@ impl Net {
     }
 
     /// The link is noticed to be gone after a while, unless it is back by then as a newer one.
-    fn lose(self: &Arc<Self>, link: (NodeId, NodeId)) {
+    fn schedule_link_loss(self: &Arc<Self>, link: (NodeId, NodeId)) {
         let Some(number) = self.state.lock().links.get(&link).copied() else {
             return;
         };
@@ -132,7 +132,7 @@ impl Net {
     }
 
     fn drop_link(&self, link: (NodeId, NodeId), number: u64) {
-        let mut told = Vec::new();
+        let mut events = Vec::new();
         {
             let mut state = self.state.lock();
             if state.links.get(&link) != Some(&number) {
@@ -149,20 +149,20 @@ impl Net {
                         incarnation: Incarnation(0),
                         address: String::new(),
                         version: 1,
-                        level: warren_model::Level::NEWEST,
+                        level: warren_model::FeatureLevel::NEWEST,
                     };
-                    told.push((peer.metadata.clone(), hello.unwrap_or(gone)));
+                    events.push((peer.metadata.clone(), hello.unwrap_or(gone)));
                 }
             }
         }
-        for (metadata, hello) in told {
+        for (metadata, hello) in events {
             metadata.on_link_down(&hello);
         }
     }
 
     /// Links whoever can be linked and is not.
     pub(crate) fn relink(self: &Arc<Self>) {
-        let mut told = Vec::new();
+        let mut events = Vec::new();
         {
             let mut state = self.state.lock();
             let ids: Vec<NodeId> = state.nodes.keys().copied().collect();
@@ -181,8 +181,8 @@ impl Net {
                         && !state.cut.contains(&link)
                         && admitted()
                     {
-                        told.push((left.metadata.clone(), right.hello.clone()));
-                        told.push((right.metadata.clone(), left.hello.clone()));
+                        events.push((left.metadata.clone(), right.hello.clone()));
+                        events.push((right.metadata.clone(), left.hello.clone()));
                         state.links_made += 1;
                         let number = state.links_made;
                         state.links.insert(link, number);
@@ -190,7 +190,7 @@ impl Net {
                 }
             }
         }
-        for (metadata, hello) in told {
+        for (metadata, hello) in events {
             metadata.on_link_up(&hello);
         }
     }
@@ -238,7 +238,7 @@ impl Net {
             Delivery::Request(class, frame, reply) => {
                 let net = Arc::clone(self);
                 let runtime = tokio::runtime::Handle::current();
-                let answer = Answer::Call(Box::new(move |frame| {
+                let reply_to = ReplySender::Call(Box::new(move |frame| {
                     drop(runtime.spawn(async move {
                         let latency = LATENCY
                             + net
@@ -254,18 +254,18 @@ impl Net {
                         }
                     }));
                 }));
-                metadata.serve(from, class, frame, answer);
+                metadata.serve(from, class, frame, reply_to);
             }
         }
     }
 }
 
-struct End {
+struct Endpoint {
     net: Arc<Net>,
     me: NodeId,
 }
 
-impl Wire for End {
+impl Wire for Endpoint {
     fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) {
         self.net
             .post(self.me, to, class, Delivery::Message(class, frame));
@@ -276,7 +276,7 @@ impl Wire for End {
         to: NodeId,
         class: TrafficClass,
         frame: Frame,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
         let (reply, received) = oneshot::channel();
         let link = self.net.state.lock().links.get(&pair(self.me, to)).copied();
@@ -293,10 +293,10 @@ impl Wire for End {
             };
             tokio::select! {
                 biased;
-                frame = tokio::time::timeout(deadline, received) => match frame {
+                frame = tokio::time::timeout(timeout, received) => match frame {
                     Ok(Ok(frame)) => Ok(frame),
                     // The queue or the answer was dropped: nothing comes before the deadline either.
-                    Ok(Err(_)) => { tokio::time::sleep(deadline).await; Err(RequestError::TimedOut) }
+                    Ok(Err(_)) => { tokio::time::sleep(timeout).await; Err(RequestError::TimedOut) }
                     Err(_) => Err(RequestError::TimedOut),
                 },
                 () = lost => Err(RequestError::LinkLost),

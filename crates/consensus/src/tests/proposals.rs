@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use warren_model::{Command, NodeId, Outcome};
+use warren_model::{Command, CommandOutcome, NodeId};
 
-use super::world::{DEADLINE, World, bind, declare, declared, eventually, has_queue, seeds};
+use super::world::{
+    MetadataCluster, TIMEOUT, bind, declare, declare_ok, eventually, has_queue, seeds,
+};
 use crate::ProposeError;
 
 #[tokio::test(start_paused = true)]
-async fn a_single_node_founds_a_cluster_and_orders_changes() {
-    let mut world = World::adjusted(|config| {
+async fn single_node_bootstraps_and_applies_changes_in_order() {
+    let mut world = MetadataCluster::adjusted(|config| {
         config.first_commands = vec![Command::PutVhost {
             name: "first".into(),
         }]
@@ -22,7 +24,7 @@ async fn a_single_node_founds_a_cluster_and_orders_changes() {
         a.table().read().vhost_exists("first").then_some(())
     })
     .await;
-    declared(a, "q").await;
+    declare_ok(a, "q").await;
     assert!(has_queue(a, "q"));
     eventually("it is up", || {
         a.status()
@@ -40,13 +42,13 @@ async fn a_single_node_founds_a_cluster_and_orders_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_answered_is_seen_on_every_node() {
-    let world = World::cluster(&["a", "b", "c"]).await;
+async fn acked_change_is_visible_on_every_node() {
+    let world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let names = world.names();
     for round in 0..500 {
         let proposer = world.at(&names[round % 3]);
         let queue = format!("q{round}");
-        let proposed = declared(proposer, &queue).await;
+        let proposed = declare_ok(proposer, &queue).await;
         for (name, metadata) in world.running() {
             assert!(
                 metadata.may_route(),
@@ -59,8 +61,8 @@ async fn what_is_answered_is_seen_on_every_node() {
             assert!(metadata.table().version() >= proposed.index);
         }
         if round % 2 == 0 {
-            let unbound = proposer.propose(bind(&queue, "k"), DEADLINE).await.unwrap();
-            assert_eq!(unbound.outcome, Outcome::Done);
+            let unbound = proposer.propose(bind(&queue, "k"), TIMEOUT).await.unwrap();
+            assert_eq!(unbound.outcome, CommandOutcome::Done);
             for (name, metadata) in world.running() {
                 let bindings = metadata
                     .table()
@@ -75,25 +77,25 @@ async fn what_is_answered_is_seen_on_every_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn proposals_keep_the_order_of_the_calls() {
-    let world = World::cluster(&["a", "b", "c"]).await;
+async fn proposals_apply_in_call_order() {
+    let world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     for name in world.names() {
         let metadata = world.at(&name);
-        let mut answers = Vec::new();
+        let mut futures = Vec::new();
         for n in 0..1000 {
-            answers.push(metadata.propose(declare(&format!("{name}{n}")), DEADLINE));
+            futures.push(metadata.propose(declare(&format!("{name}{n}")), TIMEOUT));
         }
         // Polled backwards: the calls alone count.
         let mut ids = Vec::new();
-        for answer in answers.into_iter().rev() {
-            match answer.await.unwrap().outcome {
-                Outcome::Queue {
+        for future in futures.into_iter().rev() {
+            match future.await.unwrap().outcome {
+                CommandOutcome::Queue {
                     id, created: true, ..
                 } => ids.push(id),
-                outcome @ (Outcome::Done
-                | Outcome::Queue { .. }
-                | Outcome::Refused(_)
-                | Outcome::Retry) => panic!("{outcome:?}"),
+                outcome @ (CommandOutcome::Done
+                | CommandOutcome::Queue { .. }
+                | CommandOutcome::Refused(_)
+                | CommandOutcome::Retry) => panic!("{outcome:?}"),
             }
         }
         ids.reverse();
@@ -103,15 +105,15 @@ async fn proposals_keep_the_order_of_the_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_becomes_few_entries() {
-    let world = World::cluster(&["a", "b", "c"]).await;
+async fn burst_is_batched_into_few_entries() {
+    let world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let metadata = world.at("b");
     let before = metadata.table().version();
-    let answers: Vec<_> = (0..2000)
-        .map(|n| metadata.propose(declare(&format!("q{n}")), DEADLINE))
+    let futures: Vec<_> = (0..2000)
+        .map(|n| metadata.propose(declare(&format!("q{n}")), TIMEOUT))
         .collect();
-    for answer in answers {
-        answer.await.unwrap();
+    for future in futures {
+        future.await.unwrap();
     }
     let entries = metadata.table().version() - before;
     assert!(entries < 40, "{entries} entries for 2000 proposals");
@@ -119,8 +121,8 @@ async fn a_burst_becomes_few_entries() {
 
 /// Proposals are made from all nodes while links break and the leader dies: each is applied once, although many are sent again.
 #[tokio::test(start_paused = true)]
-async fn a_proposal_that_is_sent_again_is_applied_once() {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
+async fn retried_proposal_is_applied_once() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let leader = world.leader().await;
     let follower = world
         .names()
@@ -133,9 +135,12 @@ async fn a_proposal_that_is_sent_again_is_applied_once() {
         tasks.push(tokio::spawn(async move {
             for n in 0..300 {
                 let queue = format!("{name}{n}");
-                let proposed = metadata.propose(declare(&queue), DEADLINE).await.unwrap();
+                let proposed = metadata.propose(declare(&queue), TIMEOUT).await.unwrap();
                 assert!(
-                    matches!(proposed.outcome, Outcome::Queue { created: true, .. }),
+                    matches!(
+                        proposed.outcome,
+                        CommandOutcome::Queue { created: true, .. }
+                    ),
                     "{queue}: {proposed:?}"
                 );
             }
@@ -161,8 +166,8 @@ async fn a_proposal_that_is_sent_again_is_applied_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_majority_a_proposal_ends_at_its_deadline() {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
+async fn proposal_times_out_without_quorum() {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let leader = world.leader().await;
     let (first, last) = {
         let mut others = world.names().into_iter().filter(|name| *name != leader);
@@ -188,8 +193,8 @@ async fn without_a_majority_a_proposal_ends_at_its_deadline() {
 }
 
 /// Nodes fall until one is left, a leader or a follower; it is asked for a change at once and again when it knows that it is alone; then the others are back.
-async fn what_one_that_is_left_alone_says(leads: bool) {
-    let mut world = World::cluster(&["a", "b", "c"]).await;
+async fn check_isolated_node_errors(leads: bool) {
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let leader = world.leader().await;
     let left = if leads {
         leader.clone()
@@ -205,19 +210,19 @@ async fn what_one_that_is_left_alone_says(leads: bool) {
     for other in &others {
         world.isolate(other);
     }
-    let ask = |queue: &str| {
+    let propose = |queue: &str| {
         world
             .at(&left)
             .propose(declare(queue), Duration::from_secs(3))
     };
-    let early = ask("early").await.unwrap_err();
+    let early = propose("early").await.unwrap_err();
     // A follower may have sent it to the leader of before, and a leader has it in its log.
     assert!(
         matches!(early, ProposeError::TimedOut { .. }),
         "leads: {leads}, {early}"
     );
     assert!(!early.changed_nothing());
-    let late = ask("late").await.unwrap_err();
+    let late = propose("late").await.unwrap_err();
     assert!(
         matches!(late, ProposeError::NoQuorum { .. }),
         "leads: {leads}, {late}"
@@ -225,7 +230,7 @@ async fn what_one_that_is_left_alone_says(leads: bool) {
     assert!(late.changed_nothing());
     world.net.heal();
     world.revive().await;
-    declared(world.at(&left), "later").await;
+    declare_ok(world.at(&left), "later").await;
     world.assert_equal().await;
     for name in world.names() {
         assert!(!has_queue(world.at(&name), "late"), "leads: {leads}");
@@ -233,19 +238,19 @@ async fn what_one_that_is_left_alone_says(leads: bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_without_a_majority_changes_nothing_that_it_has_refused() {
-    what_one_that_is_left_alone_says(true).await;
+async fn isolated_leader_never_applies_refused_proposal() {
+    check_isolated_node_errors(true).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_without_a_leader_changes_nothing_that_it_has_refused() {
-    what_one_that_is_left_alone_says(false).await;
+async fn isolated_follower_never_applies_refused_proposal() {
+    check_isolated_node_errors(false).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_whose_lease_is_over_asks_no_leader_that_is_silent() {
+async fn follower_does_not_propose_to_unresponsive_leader() {
     // Leases run out long before anybody is elected.
-    let world = World::adjusted_cluster(&["a", "b", "c"], |config| {
+    let world = MetadataCluster::adjusted_cluster(&["a", "b", "c"], |config| {
         config.election_timeout = (Duration::from_secs(5), Duration::from_secs(8));
     })
     .await;

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use super::world::{
-    DEADLINE, World, bind, declared, eventually, has_exchange, has_queue, seeds, transient_exchange,
+    MetadataCluster, TIMEOUT, bind, declare_ok, eventually, has_exchange, has_queue, seeds,
+    transient_exchange,
 };
 
 #[tokio::test(start_paused = true)]
-async fn all_may_stop_and_start_in_any_order() {
+async fn cluster_restarts_in_any_order() {
     let orders = [
         ["a", "b", "c"],
         ["a", "c", "b"],
@@ -16,10 +17,10 @@ async fn all_may_stop_and_start_in_any_order() {
         ["c", "a", "b"],
         ["c", "b", "a"],
     ];
-    let mut world = World::cluster(&["a", "b", "c"]).await;
+    let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let cluster = world.at("a").status().cluster.unwrap();
     for (round, order) in orders.iter().enumerate() {
-        declared(world.at("a"), &format!("q{round}")).await;
+        declare_ok(world.at("a"), &format!("q{round}")).await;
         for name in ["b", "a", "c"] {
             if round % 2 == 0 {
                 world.power_off(name).await;
@@ -51,12 +52,12 @@ async fn all_may_stop_and_start_in_any_order() {
 /// An exchange that is not durable outlives nodes that restart one after the other, or two at once, but not a stop of all, in whatever order and
 /// number they come back.
 #[tokio::test(start_paused = true)]
-async fn exchanges_that_are_not_durable_end_with_the_cluster() {
+async fn transient_exchange_is_deleted_only_by_full_restart() {
     let names = ["a", "b", "c"];
-    let mut world = World::cluster(&names).await;
+    let mut world = MetadataCluster::cluster(&names).await;
     let declare = || transient_exchange("fleeting");
     for round in 0..3 {
-        world.at("a").propose(declare(), DEADLINE).await.unwrap();
+        world.at("a").propose(declare(), TIMEOUT).await.unwrap();
         for name in names {
             world.power_off(name).await;
             world.start(name).await;
@@ -85,18 +86,14 @@ async fn exchanges_that_are_not_durable_end_with_the_cluster() {
             world.start(name).await;
         }
         for name in rest {
-            assert!(world.at(name).wait_routable(DEADLINE).await);
+            assert!(world.at(name).wait_routable(TIMEOUT).await);
             assert!(
                 !has_exchange(world.at(name), "fleeting"),
                 "at {name} without {away}"
             );
         }
         // An exchange that is declared now stays.
-        world
-            .at(rest[0])
-            .propose(declare(), DEADLINE)
-            .await
-            .unwrap();
+        world.at(rest[0]).propose(declare(), TIMEOUT).await.unwrap();
         world.start(away).await;
         world.all_routable().await;
         assert!(has_exchange(world.at(away), "fleeting"));
@@ -113,8 +110,8 @@ async fn exchanges_that_are_not_durable_end_with_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_single_node_that_loses_power_has_everything_answered() {
-    let mut world = World::new();
+async fn single_node_keeps_acked_changes_after_power_loss() {
+    let mut world = MetadataCluster::new();
     world.create("a", 1, &seeds(&["a"]));
     for round in 0..5 {
         world.start("a").await;
@@ -123,7 +120,7 @@ async fn a_single_node_that_loses_power_has_everything_answered() {
             assert!(has_queue(world.at("a"), &format!("q{n}")));
         }
         for n in round * 10..round * 10 + 10 {
-            declared(world.at("a"), &format!("q{n}")).await;
+            declare_ok(world.at("a"), &format!("q{n}")).await;
         }
         world.power_off("a").await;
     }
@@ -131,8 +128,8 @@ async fn a_single_node_that_loses_power_has_everything_answered() {
 
 /// The log is purged behind snapshots: a node that was away for long, and one that is new, get a snapshot.
 #[tokio::test(start_paused = true)]
-async fn who_lacks_purged_entries_gets_a_snapshot() {
-    let mut world = World::adjusted_cluster(&["a", "b", "c"], |config| {
+async fn node_behind_purged_log_gets_snapshot() {
+    let mut world = MetadataCluster::adjusted_cluster(&["a", "b", "c"], |config| {
         config.snapshot_every = 200;
         config.log_kept = 20;
     })
@@ -143,13 +140,13 @@ async fn who_lacks_purged_entries_gets_a_snapshot() {
         .into_iter()
         .find(|name| *name != leader)
         .unwrap();
-    declared(world.at(&leader), "early").await;
+    declare_ok(world.at(&leader), "early").await;
     world.power_off(&away).await;
     for n in 0..1000 {
-        declared(world.at(&leader), &format!("q{n}")).await;
+        declare_ok(world.at(&leader), &format!("q{n}")).await;
         world
             .at(&leader)
-            .propose(bind(&format!("q{n}"), "k"), DEADLINE)
+            .propose(bind(&format!("q{n}"), "k"), TIMEOUT)
             .await
             .unwrap();
     }
@@ -162,7 +159,7 @@ async fn who_lacks_purged_entries_gets_a_snapshot() {
     })
     .await;
     world.start(&away).await;
-    assert!(world.at(&away).wait_routable(DEADLINE).await);
+    assert!(world.at(&away).wait_routable(TIMEOUT).await);
     assert_eq!(
         world.nodes[&away].hooks.replaced.lock().len(),
         1,
@@ -180,7 +177,7 @@ async fn who_lacks_purged_entries_gets_a_snapshot() {
     // A new node joins by snapshot, and votes in the end.
     world.create("d", 4, &seeds(&["a", "b", "c"]));
     world.start("d").await;
-    assert!(world.at("d").wait_routable(DEADLINE).await);
+    assert!(world.at("d").wait_routable(TIMEOUT).await);
     assert_eq!(
         world.nodes["d"].hooks.replaced.lock().len(),
         1,
@@ -197,6 +194,6 @@ async fn who_lacks_purged_entries_gets_a_snapshot() {
     })
     .await;
     assert_eq!(world.at(&leader).status().members.len(), 4);
-    declared(world.at("d"), "of d").await;
+    declare_ok(world.at("d"), "of d").await;
     world.assert_equal().await;
 }

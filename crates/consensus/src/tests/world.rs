@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, Place};
-use warren_model::{Command, Incarnation, Level, NodeId, Outcome, SessionId, ShardId};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
+use warren_model::{
+    Command, CommandOutcome, FeatureLevel, Incarnation, NodeId, SessionId, ShardId,
+};
 use warren_storage::memory::{Completion, Disk};
 use warren_transport::PeerAddress;
 
 use super::net::Net;
-use crate::{Config, Editions, Hooks, Metadata, Proposed};
+use crate::{Config, DataGenerations, Metadata, MetadataHooks, Proposed};
 
-pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) struct World {
+pub(crate) struct MetadataCluster {
     pub(crate) net: Arc<Net>,
     pub(crate) nodes: BTreeMap<String, Node>,
     pub(crate) adjust: fn(&mut Config),
@@ -26,23 +28,23 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     incarnation: u64,
     /// The level that its next start knows.
-    pub(crate) knows: Level,
+    pub(crate) max_level: FeatureLevel,
     pub(crate) may_be_copy: bool,
     seeds: Vec<PeerAddress>,
     pub(crate) disk: Disk,
     pub(crate) running: Option<Metadata>,
-    pub(crate) hooks: Arc<Recorder>,
+    pub(crate) hooks: Arc<RecordingHooks>,
 }
 
 /// Remembers the indexes that the hooks were told.
 #[derive(Default)]
-pub(crate) struct Recorder {
+pub(crate) struct RecordingHooks {
     pub(crate) applied: Mutex<Vec<u64>>,
     pub(crate) replaced: Mutex<Vec<u64>>,
 }
 
-impl Hooks for Recorder {
-    fn applied(&self, index: u64, _: &[warren_routing::Event]) {
+impl MetadataHooks for RecordingHooks {
+    fn applied(&self, index: u64, _: &[warren_routing::TableEvent]) {
         self.applied.lock().push(index);
     }
 
@@ -73,7 +75,7 @@ fn disk() -> Disk {
     disk
 }
 
-impl World {
+impl MetadataCluster {
     pub(crate) fn new() -> Self {
         Self::adjusted(|_| {})
     }
@@ -113,7 +115,7 @@ impl World {
         let node = Node {
             id: NodeId(id),
             incarnation: 0,
-            knows: Level::NEWEST,
+            max_level: FeatureLevel::NEWEST,
             may_be_copy: false,
             seeds: seeds.to_vec(),
             disk: disk(),
@@ -137,18 +139,18 @@ impl World {
         );
         config.seeds = node.seeds.clone();
         config.shards = 4;
-        config.knows = node.knows;
+        config.max_level = node.max_level;
         config.may_be_copy = node.may_be_copy;
         (self.adjust)(&mut config);
-        let editions = Editions::new(Arc::new(node.disk.open()));
-        let metadata = Metadata::open(config, editions, node.hooks.clone())
+        let generations = DataGenerations::new(Arc::new(node.disk.open()));
+        let metadata = Metadata::open(config, generations, node.hooks.clone())
             .await
             .unwrap();
         self.net.add(
             node.id,
             name,
             incarnation,
-            node.knows,
+            node.max_level,
             &node.seeds,
             &metadata,
         );
@@ -203,7 +205,7 @@ impl World {
     pub(crate) async fn all_routable(&self) {
         for (name, metadata) in self.running() {
             assert!(
-                metadata.wait_routable(DEADLINE).await,
+                metadata.wait_routable(TIMEOUT).await,
                 "{name} may not route: {:?}",
                 metadata.status()
             );
@@ -212,7 +214,7 @@ impl World {
 
     /// Brings nodes up again that were marked down while they were cut off, as their owners would, until all may route.
     pub(crate) async fn revive(&mut self) {
-        let until = Instant::now() + DEADLINE;
+        let until = Instant::now() + TIMEOUT;
         while !self.running().all(|(_, metadata)| metadata.may_route()) {
             assert!(
                 Instant::now() < until,
@@ -297,13 +299,16 @@ impl World {
 }
 
 /// Waits for a condition, in virtual time.
-pub(crate) async fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + DEADLINE;
+pub(crate) async fn eventually<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let until = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = check() {
             return value;
         }
-        assert!(Instant::now() < until, "not within {DEADLINE:?}: {what}");
+        assert!(
+            Instant::now() < until,
+            "not within {TIMEOUT:?}: {description}"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -318,7 +323,7 @@ pub(crate) fn declare(name: &str) -> Command {
         server_named: false,
         arguments: Vec::new(),
         session: SessionId::default(),
-        place: Place::Shard(ShardId(0)),
+        location: QueueLocation::Shard(ShardId(0)),
     })
 }
 
@@ -355,10 +360,10 @@ pub(crate) fn has_queue(metadata: &Metadata, name: &str) -> bool {
 }
 
 /// Declares a queue from a node, which must succeed.
-pub(crate) async fn declared(metadata: &Metadata, name: &str) -> Proposed {
-    let proposed = metadata.propose(declare(name), DEADLINE).await.unwrap();
+pub(crate) async fn declare_ok(metadata: &Metadata, name: &str) -> Proposed {
+    let proposed = metadata.propose(declare(name), TIMEOUT).await.unwrap();
     assert!(
-        matches!(proposed.outcome, Outcome::Queue { .. }),
+        matches!(proposed.outcome, CommandOutcome::Queue { .. }),
         "{proposed:?}"
     );
     proposed

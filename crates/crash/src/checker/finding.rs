@@ -3,11 +3,11 @@
 use crate::history::Micros;
 
 /// How many findings of a class are kept in words.
-const EXAMPLES: usize = 10;
+const MAX_EXAMPLES: usize = 10;
 
 /// A class of broker misbehaviour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub enum Class {
+pub enum FindingClass {
     /// Confirmed, and never delivered to a consumer that acknowledged it.
     Lost,
     /// Delivered again although it was acknowledged or held by a client that lives, or delivered again without the redelivered flag.
@@ -30,7 +30,7 @@ pub enum Class {
     Died,
 }
 
-impl Class {
+impl FindingClass {
     /// All of them, in the order of reports.
     pub const ALL: [Self; 10] = [
         Self::Lost,
@@ -68,7 +68,7 @@ pub struct Tally {
     /// Violations.
     pub violations: u64,
     /// Findings seen by a client of a node under fault, which was not promised better.
-    pub excused: u64,
+    pub tolerated: u64,
     /// The first violations: when, and what.
     pub examples: Vec<(Micros, String)>,
 }
@@ -76,25 +76,31 @@ pub struct Tally {
 /// All findings.
 #[derive(Debug, Clone, Default)]
 pub struct Findings {
-    tallies: [Tally; Class::ALL.len()],
+    tallies: [Tally; FindingClass::ALL.len()],
 }
 
 impl Findings {
     /// Counts one; its words are asked for only if they are kept.
-    pub fn add(&mut self, class: Class, excused: bool, at: Micros, words: impl FnOnce() -> String) {
+    pub fn add(
+        &mut self,
+        class: FindingClass,
+        tolerated: bool,
+        at: Micros,
+        describe: impl FnOnce() -> String,
+    ) {
         let tally = &mut self.tallies[class as usize];
-        if excused {
-            tally.excused += 1;
+        if tolerated {
+            tally.tolerated += 1;
             return;
         }
         tally.violations += 1;
-        if tally.examples.len() < EXAMPLES {
-            tally.examples.push((at, words()));
+        if tally.examples.len() < MAX_EXAMPLES {
+            tally.examples.push((at, describe()));
         }
     }
 
     /// A class's findings.
-    pub fn of(&self, class: Class) -> &Tally {
+    pub fn of(&self, class: FindingClass) -> &Tally {
         &self.tallies[class as usize]
     }
 
@@ -104,12 +110,13 @@ impl Findings {
     }
 
     /// Adds another round's.
-    pub fn absorb(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         for (mine, theirs) in self.tallies.iter_mut().zip(other.tallies) {
             mine.violations += theirs.violations;
-            mine.excused += theirs.excused;
-            let room = EXAMPLES - mine.examples.len();
-            mine.examples.extend(theirs.examples.into_iter().take(room));
+            mine.tolerated += theirs.tolerated;
+            let capacity = MAX_EXAMPLES - mine.examples.len();
+            mine.examples
+                .extend(theirs.examples.into_iter().take(capacity));
         }
     }
 }

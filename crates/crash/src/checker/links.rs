@@ -1,35 +1,35 @@
 //! Connections: those that ended although their node works, clients that could not come back, and answers that never came.
 
 use super::messages::{node, seconds};
-use super::{Class, Faults, Findings, Limits};
-use crate::history::{End, History, Link, Micros, Outcome, PublisherLog};
+use super::{CheckLimits, FaultWindows, FindingClass, Findings};
+use crate::history::{CloseReason, ConnectionLog, History, Micros, PublishOutcome, PublisherLog};
 
 /// Judges every client's connections, and every publish's answer.
 pub(super) fn check(
     history: &History,
-    limits: &Limits,
-    faults: &Faults<'_>,
+    limits: &CheckLimits,
+    faults: &FaultWindows<'_>,
     findings: &mut Findings,
 ) {
     for (number, publisher) in history.publishers.iter().enumerate() {
-        let who = format!("publisher {number}");
-        check_links(
-            &who,
+        let client = format!("publisher {number}");
+        check_connections(
+            &client,
             publisher.node,
-            &publisher.links,
+            &publisher.connections,
             (history.begin, history.end),
             limits,
             faults,
             findings,
         );
-        answers(&who, publisher, history.end, limits, faults, findings);
+        check_confirms(&client, publisher, history.end, limits, faults, findings);
     }
     for (number, consumer) in history.consumers.iter().enumerate() {
-        let who = format!("consumer {number}");
-        check_links(
-            &who,
+        let client = format!("consumer {number}");
+        check_connections(
+            &client,
             consumer.node,
-            &consumer.links,
+            &consumer.connections,
             (history.begin, history.end),
             limits,
             faults,
@@ -38,55 +38,68 @@ pub(super) fn check(
     }
 }
 
-fn check_links(
-    who: &str,
+fn check_connections(
+    client: &str,
     at_node: usize,
-    links: &[Link],
+    connections: &[ConnectionLog],
     (begin, end): (Micros, Micros),
-    limits: &Limits,
-    faults: &Faults<'_>,
+    limits: &CheckLimits,
+    faults: &FaultWindows<'_>,
     findings: &mut Findings,
 ) {
     let mut since = begin;
-    for link in links {
-        absent(who, at_node, since, link.opened, limits, faults, findings);
-        let Some(closed) = &link.closed else {
+    for connection in connections {
+        check_reconnect_time(
+            client,
+            at_node,
+            since,
+            connection.opened,
+            limits,
+            faults,
+            findings,
+        );
+        let Some(closed) = &connection.closed else {
             since = end;
             continue;
         };
         since = closed.at;
-        match &closed.end {
-            End::Ours => since = end,
-            End::Lost(why) => {
+        match &closed.reason {
+            CloseReason::ByClient => since = end,
+            CloseReason::Lost(why) => {
                 // A client may notice late, never early.
-                let excused =
-                    faults.touch(at_node, closed.at.saturating_sub(limits.notice), closed.at);
-                findings.add(Class::Dropped, excused, closed.at, || {
-                    format!("{who} at {}: {why}", node(at_node))
+                let tolerated = faults.overlaps(
+                    at_node,
+                    closed.at.saturating_sub(limits.disconnect_delay),
+                    closed.at,
+                );
+                findings.add(FindingClass::Dropped, tolerated, closed.at, || {
+                    format!("{client} at {}: {why}", node(at_node))
                 });
             }
-            End::Broken(why) => findings.add(Class::Broken, false, closed.at, || {
-                format!("{who} at {}: {why}", node(at_node))
-            }),
+            CloseReason::ProtocolError(why) => {
+                findings.add(FindingClass::Broken, false, closed.at, || {
+                    format!("{client} at {}: {why}", node(at_node))
+                })
+            }
         }
     }
-    absent(who, at_node, since, end, limits, faults, findings);
+    check_reconnect_time(client, at_node, since, end, limits, faults, findings);
 }
 
 /// The time that a client spent without a connection, but for what its node's faults explain.
-fn absent(
-    who: &str,
+fn check_reconnect_time(
+    client: &str,
     at_node: usize,
     from: Micros,
     until: Micros,
-    limits: &Limits,
-    faults: &Faults<'_>,
+    limits: &CheckLimits,
+    faults: &FaultWindows<'_>,
     findings: &mut Findings,
 ) {
-    if faults.unexplained(at_node, from, until) > limits.hang {
-        findings.add(Class::Hung, false, from, || {
+    if faults.fault_free_time(at_node, from, until) > limits.hang {
+        findings.add(FindingClass::Hung, false, from, || {
             format!(
-                "{who} could not connect to {} from {} to {}",
+                "{client} could not connect to {} from {} to {}",
                 node(at_node),
                 seconds(from),
                 seconds(until)
@@ -95,29 +108,32 @@ fn absent(
     }
 }
 
-fn answers(
-    who: &str,
+fn check_confirms(
+    client: &str,
     publisher: &PublisherLog,
     end: Micros,
-    limits: &Limits,
-    faults: &Faults<'_>,
+    limits: &CheckLimits,
+    faults: &FaultWindows<'_>,
     findings: &mut Findings,
 ) {
     for (seq, message) in publisher.messages.iter().enumerate() {
-        let (until, what) = match message.outcome {
-            Outcome::Confirmed(at) => (at, "confirmed"),
-            Outcome::Refused(at) => (at, "refused"),
-            Outcome::Returned(_) => continue,
-            Outcome::Unknown => match &publisher.links[message.link as usize].closed {
-                Some(closed) if closed.end != End::Ours => continue,
-                Some(_) | None => (end, "not answered"),
-            },
+        let (until, status) = match message.outcome {
+            PublishOutcome::Confirmed(at) => (at, "confirmed"),
+            PublishOutcome::Refused(at) => (at, "refused"),
+            PublishOutcome::Returned(_) => continue,
+            PublishOutcome::Unknown => {
+                match &publisher.connections[message.connection as usize].closed {
+                    Some(closed) if closed.reason != CloseReason::ByClient => continue,
+                    Some(_) | None => (end, "not answered"),
+                }
+            }
         };
-        let unanswered = message.outcome == Outcome::Unknown;
-        if unanswered || faults.unexplained(publisher.node, message.sent, until) > limits.hang {
-            findings.add(Class::Hung, false, message.sent, || {
+        let unconfirmed = message.outcome == PublishOutcome::Unknown;
+        if unconfirmed || faults.fault_free_time(publisher.node, message.sent, until) > limits.hang
+        {
+            findings.add(FindingClass::Hung, false, message.sent, || {
                 format!(
-                    "message {seq} of {who} at {}, sent at {}: {what} by {}",
+                    "message {seq} of {client} at {}, sent at {}: {status} by {}",
                     node(publisher.node),
                     seconds(message.sent),
                     seconds(until)

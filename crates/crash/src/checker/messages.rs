@@ -1,133 +1,161 @@
 //! Each message by itself: is it lost, delivered too often, delivered although refused, or never published?
 
-use super::{Class, Faults, Findings, Limits};
+use super::{CheckLimits, FaultWindows, FindingClass, Findings};
 use crate::history::{
-    Delivery, Fate, History, Link, Micros, Outcome, Published, Stranger, StrangerKind,
+    ConnectionLog, Delivery, History, Micros, PublishOutcome, Published, Settlement,
+    UnexpectedDelivery, UnexpectedReason,
 };
 
 /// A delivery, with the consumer that got it.
-struct Got<'a> {
+struct ReceivedDelivery<'a> {
     delivery: &'a Delivery,
     node: usize,
-    link: &'a Link,
+    connection: &'a ConnectionLog,
 }
 
 /// Judges every message.
 pub(super) fn check(
     history: &History,
-    limits: &Limits,
-    faults: &Faults<'_>,
+    limits: &CheckLimits,
+    faults: &FaultWindows<'_>,
     findings: &mut Findings,
 ) {
-    let mut judge = Judge {
+    let mut checker = MessageChecker {
         history,
         limits,
         faults,
         findings,
     };
     for consumer in &history.consumers {
-        for stranger in &consumer.strangers {
-            judge.stranger(consumer.node, stranger);
+        for unexpected in &consumer.unexpected {
+            checker.report_unexpected(consumer.node, unexpected);
         }
     }
-    let mut all: Vec<Got<'_>> = Vec::new();
+    let mut all: Vec<ReceivedDelivery<'_>> = Vec::new();
     for consumer in &history.consumers {
         for delivery in &consumer.deliveries {
-            let link = &consumer.links[delivery.link as usize];
-            all.push(Got {
+            let connection = &consumer.connections[delivery.connection as usize];
+            all.push(ReceivedDelivery {
                 delivery,
                 node: consumer.node,
-                link,
+                connection,
             });
         }
     }
-    all.sort_by_key(|got| (got.delivery.publisher, got.delivery.seq, got.delivery.at));
+    all.sort_by_key(|received| {
+        (
+            received.delivery.publisher,
+            received.delivery.seq,
+            received.delivery.at,
+        )
+    });
 
     let mut rest = all.as_slice();
     for (number, publisher) in history.publishers.iter().enumerate() {
         for (seq, message) in publisher.messages.iter().enumerate() {
-            let (got, after) = split(rest, number, seq);
+            let (received, after) = split(rest, number, seq);
             rest = after;
-            judge.message(number, seq, message, got);
+            checker.check_message(number, seq, message, received);
         }
         // This publisher's remaining deliveries have numbers that it never came to.
-        let unknown = rest.partition_point(|got| usize::from(got.delivery.publisher) <= number);
-        judge.unpublished(&rest[..unknown]);
+        let unknown =
+            rest.partition_point(|received| usize::from(received.delivery.publisher) <= number);
+        checker.report_unpublished(&rest[..unknown]);
         rest = &rest[unknown..];
     }
-    judge.unpublished(rest);
+    checker.report_unpublished(rest);
 }
 
 /// The deliveries of one message, which come first in `all`, and the rest.
 fn split<'a, 'b>(
-    all: &'a [Got<'b>],
+    all: &'a [ReceivedDelivery<'b>],
     publisher: usize,
     seq: usize,
-) -> (&'a [Got<'b>], &'a [Got<'b>]) {
-    let is_it = |got: &Got<'_>| {
-        usize::from(got.delivery.publisher) == publisher && got.delivery.seq == seq as u64
+) -> (&'a [ReceivedDelivery<'b>], &'a [ReceivedDelivery<'b>]) {
+    let is_same_message = |received: &ReceivedDelivery<'_>| {
+        usize::from(received.delivery.publisher) == publisher && received.delivery.seq == seq as u64
     };
-    let count = all.iter().take_while(|got| is_it(got)).count();
+    let count = all
+        .iter()
+        .take_while(|received| is_same_message(received))
+        .count();
     all.split_at(count)
 }
 
-struct Judge<'a> {
+struct MessageChecker<'a> {
     history: &'a History,
-    limits: &'a Limits,
-    faults: &'a Faults<'a>,
+    limits: &'a CheckLimits,
+    faults: &'a FaultWindows<'a>,
     findings: &'a mut Findings,
 }
 
-impl Judge<'_> {
-    fn message(&mut self, publisher: usize, seq: usize, message: &Published, all: &[Got<'_>]) {
+impl MessageChecker<'_> {
+    fn check_message(
+        &mut self,
+        publisher: usize,
+        seq: usize,
+        message: &Published,
+        all: &[ReceivedDelivery<'_>],
+    ) {
         let queue = &self.history.queues[usize::from(message.queue)];
         let name = || format!("message {seq} of publisher {publisher} to {queue}");
-        let (strays, all): (Vec<&Got<'_>>, Vec<&Got<'_>>) = all
+        let (misrouted, all): (Vec<&ReceivedDelivery<'_>>, Vec<&ReceivedDelivery<'_>>) = all
             .iter()
-            .partition(|got| got.delivery.queue != message.queue);
-        for got in strays {
+            .partition(|received| received.delivery.queue != message.queue);
+        for received in misrouted {
             self.findings
-                .add(Class::Phantom, false, got.delivery.at, || {
+                .add(FindingClass::Phantom, false, received.delivery.at, || {
                     format!(
                         "{} came from {}",
                         name(),
-                        self.history.queues[usize::from(got.delivery.queue)]
+                        self.history.queues[usize::from(received.delivery.queue)]
                     )
                 });
         }
         match message.outcome {
-            Outcome::Confirmed(at) => self.confirmed(at, &all, &name),
-            Outcome::Refused(at) => {
-                if let Some(got) = all.first() {
-                    self.findings
-                        .add(Class::RefusedButApplied, false, got.delivery.at, || {
+            PublishOutcome::Confirmed(at) => self.check_not_lost(at, &all, &name),
+            PublishOutcome::Refused(at) => {
+                if let Some(received) = all.first() {
+                    self.findings.add(
+                        FindingClass::RefusedButApplied,
+                        false,
+                        received.delivery.at,
+                        || {
                             format!(
                                 "{}, sent at {}, refused at {}, delivered by {}",
                                 name(),
                                 seconds(message.sent),
                                 seconds(at),
-                                node(got.node)
+                                node(received.node)
                             )
-                        });
+                        },
+                    );
                 }
             }
-            Outcome::Returned(at) => self.findings.add(Class::Returned, false, at, || {
-                format!("{} reached no queue", name())
-            }),
-            Outcome::Unknown => {}
+            PublishOutcome::Returned(at) => {
+                self.findings.add(FindingClass::Returned, false, at, || {
+                    format!("{} reached no queue", name())
+                })
+            }
+            PublishOutcome::Unknown => {}
         }
-        self.duplicates(&all, &name);
+        self.check_duplicates(&all, &name);
     }
 
     /// A confirmed message must have been acknowledged by a consumer. That the acknowledgement arrived is given the benefit of doubt.
-    fn confirmed(&mut self, at: Micros, all: &[&Got<'_>], name: &dyn Fn() -> String) {
+    fn check_not_lost(
+        &mut self,
+        at: Micros,
+        all: &[&ReceivedDelivery<'_>],
+        name: &dyn Fn() -> String,
+    ) {
         let settled = all
             .iter()
-            .any(|got| matches!(got.delivery.fate, Fate::Acked(_)));
+            .any(|received| matches!(received.delivery.settlement, Settlement::Acked(_)));
         if settled {
             return;
         }
-        self.findings.add(Class::Lost, false, at, || {
+        self.findings.add(FindingClass::Lost, false, at, || {
             let name = name();
             match all.last() {
                 None => format!("{name}, confirmed at {}: never delivered", seconds(at)),
@@ -141,64 +169,68 @@ impl Judge<'_> {
         });
     }
 
-    fn duplicates(&mut self, all: &[&Got<'_>], name: &dyn Fn() -> String) {
+    fn check_duplicates(&mut self, all: &[&ReceivedDelivery<'_>], name: &dyn Fn() -> String) {
         for (count, again) in all.iter().enumerate().skip(1) {
             let earlier = &all[..count];
-            let held = earlier
+            let owner = earlier
                 .iter()
-                .find(|before| self.still_holds(before, again.delivery.at));
-            let (before, why) = match (held, earlier.last()) {
-                (Some(before), _) => (before, self.why_kept(before, again.delivery.at)),
+                .find(|before| self.still_owns(before, again.delivery.at));
+            let (before, why) = match (owner, earlier.last()) {
+                (Some(before), _) => (before, self.duplicate_reason(before, again.delivery.at)),
                 (None, Some(before)) if !again.delivery.redelivered => {
                     (before, "without the redelivered flag")
                 }
                 (None, _) => continue,
             };
             let (from, until) = (before.delivery.at, again.delivery.at);
-            let excused = [before.node, again.node]
+            let tolerated = [before.node, again.node]
                 .iter()
-                .any(|node| self.faults.touch(*node, from, until));
-            self.findings.add(Class::Duplicated, excused, until, || {
-                format!(
-                    "{}, delivered by {} at {}: again by {} at {}, {why}",
-                    name(),
-                    node(before.node),
-                    seconds(from),
-                    node(again.node),
-                    seconds(until)
-                )
-            });
+                .any(|node| self.faults.overlaps(*node, from, until));
+            self.findings
+                .add(FindingClass::Duplicated, tolerated, until, || {
+                    format!(
+                        "{}, delivered by {} at {}: again by {} at {}, {why}",
+                        name(),
+                        node(before.node),
+                        seconds(from),
+                        node(again.node),
+                        seconds(until)
+                    )
+                });
         }
     }
 
     /// Whether the consumer had not given the message up by `at`: neither returned it nor lost its connection.
-    fn still_holds(&self, got: &Got<'_>, at: Micros) -> bool {
-        let returned = matches!(got.delivery.fate, Fate::Requeued(when) if when <= at);
-        let gone = got
-            .link
+    fn still_owns(&self, received: &ReceivedDelivery<'_>, at: Micros) -> bool {
+        let requeued =
+            matches!(received.delivery.settlement, Settlement::Requeued(when) if when <= at);
+        let gone = received
+            .connection
             .closed
             .as_ref()
-            .is_some_and(|closed| closed.at <= at + self.limits.notice);
-        !returned && !gone
+            .is_some_and(|closed| closed.at <= at + self.limits.disconnect_delay);
+        !requeued && !gone
     }
 
-    fn why_kept(&self, before: &Got<'_>, at: Micros) -> &'static str {
-        match before.delivery.fate {
-            Fate::Acked(when) if when <= at => "after it was acknowledged",
-            Fate::Acked(_) | Fate::Held | Fate::Requeued(_) => "while it was held",
+    fn duplicate_reason(&self, before: &ReceivedDelivery<'_>, at: Micros) -> &'static str {
+        match before.delivery.settlement {
+            Settlement::Acked(when) if when <= at => "after it was acknowledged",
+            Settlement::Acked(_) | Settlement::Unacked | Settlement::Requeued(_) => {
+                "while it was held"
+            }
         }
     }
 
-    fn unpublished(&mut self, all: &[Got<'_>]) {
-        for got in all {
+    fn report_unpublished(&mut self, all: &[ReceivedDelivery<'_>]) {
+        for received in all {
             let Delivery {
                 publisher,
                 seq,
                 queue,
                 at,
                 ..
-            } = *got.delivery;
-            self.findings.add(Class::Phantom, false, at, || {
+            } = *received.delivery;
+            self.findings.add(FindingClass::Phantom, false, at, || {
                 format!(
                     "message {seq} of publisher {publisher} from {}: never published",
                     self.history.queues[usize::from(queue)]
@@ -207,17 +239,19 @@ impl Judge<'_> {
         }
     }
 
-    fn stranger(&mut self, by: usize, stranger: &Stranger) {
-        let queue = &self.history.queues[usize::from(stranger.queue)];
-        let at = stranger.at;
-        match &stranger.what {
-            StrangerKind::Spoilt(what) => self.findings.add(Class::Phantom, false, at, || {
-                format!("from {queue} by {}: {what}", node(by))
-            }),
-            StrangerKind::Earlier { round, redelivered } => {
-                let excused = self.faults.touch(by, at, at);
+    fn report_unexpected(&mut self, by: usize, unexpected: &UnexpectedDelivery) {
+        let queue = &self.history.queues[usize::from(unexpected.queue)];
+        let at = unexpected.at;
+        match &unexpected.reason {
+            UnexpectedReason::InvalidBody(reason) => {
+                self.findings.add(FindingClass::Phantom, false, at, || {
+                    format!("from {queue} by {}: {reason}", node(by))
+                })
+            }
+            UnexpectedReason::EarlierRound { round, redelivered } => {
+                let tolerated = self.faults.overlaps(by, at, at);
                 let flag = if *redelivered { "with" } else { "without" };
-                self.findings.add(Class::Duplicated, excused, at, || {
+                self.findings.add(FindingClass::Duplicated, tolerated, at, || {
                     format!("a message of round {round}, settled then, from {queue} by {}, {flag} the redelivered flag", node(by))
                 });
             }

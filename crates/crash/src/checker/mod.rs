@@ -1,13 +1,13 @@
 //! The checker: a round's history in, what the broker did wrong out. Pure.
 //!
 //! Flow: [`check`] sorts all deliveries by message, judges every message by itself ([`messages`]), every consumer's order ([`order`]),
-//! every connection ([`links`]), and measures how long each fault held up the clients of the other nodes ([`stalls`]).
+//! every connection ([`connections`]), and measures how long each fault held up the clients of the other nodes ([`stalls`]).
 //!
 //! Findings count as follows:
 //! - *Lost*, *phantom*, *refused but applied* and *returned* count always.
 //! - *Duplicated*, *reordered* and *dropped* are promised to clients whose own node works. Where a client that is concerned was connected
 //!   to a node under fault at that time, the finding is *excused*: counted apart, and no violation. A node is under fault from the
-//!   fault's begin until [`Limits::grace`] after all nodes routed again.
+//!   fault's begin until [`CheckLimits::grace`] after all nodes routed again.
 //!
 //! Cost: a sort of the deliveries; memory for a reference a delivery.
 
@@ -21,23 +21,23 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use finding::{Class, Findings};
+pub use finding::{FindingClass, Findings};
 pub use stalls::{Stall, percentile};
 
-use crate::history::{FaultLog, History, IncidentKind, Micros, Outcome};
+use crate::history::{FaultLog, History, IncidentKind, Micros, PublishOutcome};
 
 /// A second.
 pub const SECOND: Micros = 1_000_000;
 
 /// The checker's time limits.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct CheckLimits {
     /// A longer wait is a hang.
     pub hang: Micros,
     /// How long after all nodes routed again a node still counts as under fault: links and leases settle after that.
     pub grace: Micros,
     /// How much later than the broker a client may notice that its connection is gone.
-    pub notice: Micros,
+    pub disconnect_delay: Micros,
 }
 
 /// The verdict on a round.
@@ -73,8 +73,8 @@ pub struct Counts {
 }
 
 /// Judges a round.
-pub fn check(history: &History, limits: &Limits) -> Verdict {
-    let faults = Faults {
+pub fn check(history: &History, limits: &CheckLimits) -> Verdict {
+    let faults = FaultWindows {
         faults: &history.faults,
         grace: limits.grace,
         end: history.end,
@@ -86,8 +86,8 @@ pub fn check(history: &History, limits: &Limits) -> Verdict {
     let stalls = stalls::measure(history, limits, &faults, &mut findings);
     for incident in &history.incidents {
         let class = match incident.kind {
-            IncidentKind::Died => Class::Died,
-            IncidentKind::Hung => Class::Hung,
+            IncidentKind::Died => FindingClass::Died,
+            IncidentKind::Hung => FindingClass::Hung,
         };
         findings.add(class, false, incident.at, || incident.text.clone());
     }
@@ -101,47 +101,49 @@ pub fn check(history: &History, limits: &Limits) -> Verdict {
 fn count(history: &History) -> Counts {
     let mut counts = Counts::default();
     for publisher in &history.publishers {
-        counts.connections += publisher.links.len() as u64;
+        counts.connections += publisher.connections.len() as u64;
         counts.published += publisher.messages.len() as u64;
         for message in &publisher.messages {
             match message.outcome {
-                Outcome::Confirmed(_) => counts.confirmed += 1,
-                Outcome::Refused(_) => counts.refused += 1,
-                Outcome::Unknown => counts.unknown += 1,
-                Outcome::Returned(_) => {}
+                PublishOutcome::Confirmed(_) => counts.confirmed += 1,
+                PublishOutcome::Refused(_) => counts.refused += 1,
+                PublishOutcome::Unknown => counts.unknown += 1,
+                PublishOutcome::Returned(_) => {}
             }
         }
     }
     for consumer in &history.consumers {
-        counts.connections += consumer.links.len() as u64;
-        counts.delivered += (consumer.deliveries.len() + consumer.strangers.len()) as u64;
+        counts.connections += consumer.connections.len() as u64;
+        counts.delivered += (consumer.deliveries.len() + consumer.unexpected.len()) as u64;
         for delivery in &consumer.deliveries {
             counts.redelivered += u64::from(delivery.redelivered);
-            counts.requeued +=
-                u64::from(matches!(delivery.fate, crate::history::Fate::Requeued(_)));
+            counts.requeued += u64::from(matches!(
+                delivery.settlement,
+                crate::history::Settlement::Requeued(_)
+            ));
         }
     }
     counts
 }
 
 /// When which node was under fault.
-struct Faults<'a> {
+struct FaultWindows<'a> {
     faults: &'a [FaultLog],
     grace: Micros,
     end: Micros,
 }
 
-impl Faults<'_> {
+impl FaultWindows<'_> {
     /// Whether the node was under fault at any time from `from` to `until`.
-    fn touch(&self, node: usize, from: Micros, until: Micros) -> bool {
-        self.of(node)
+    fn overlaps(&self, node: usize, from: Micros, until: Micros) -> bool {
+        self.intervals(node)
             .any(|(begin, over)| begin <= until && over >= from)
     }
 
     /// How much of the time from `from` to `until` no fault of the node explains.
-    fn unexplained(&self, node: usize, from: Micros, until: Micros) -> Micros {
+    fn fault_free_time(&self, node: usize, from: Micros, until: Micros) -> Micros {
         let (mut at, mut sum) = (from, 0);
-        for (begin, over) in self.of(node) {
+        for (begin, over) in self.intervals(node) {
             sum += begin.min(until).saturating_sub(at);
             at = at.max(over);
         }
@@ -149,7 +151,7 @@ impl Faults<'_> {
     }
 
     /// The node's faults as intervals, by when they began.
-    fn of(&self, node: usize) -> impl Iterator<Item = (Micros, Micros)> {
+    fn intervals(&self, node: usize) -> impl Iterator<Item = (Micros, Micros)> {
         self.faults
             .iter()
             .filter(move |fault| fault.node == node)

@@ -7,14 +7,14 @@
 use std::collections::HashMap;
 
 use super::messages::{node, seconds};
-use super::{Class, Faults, Findings};
-use crate::history::{ConsumerLog, Delivery, History, Micros, Outcome, Published};
+use super::{FaultWindows, FindingClass, Findings};
+use crate::history::{ConsumerLog, Delivery, History, Micros, PublishOutcome, Published};
 
 /// The latest message that a consumer's connection got, and when.
 type Latest = (u64, Micros);
 
 /// Judges every consumer's order.
-pub(super) fn check(history: &History, faults: &Faults<'_>, findings: &mut Findings) {
+pub(super) fn check(history: &History, faults: &FaultWindows<'_>, findings: &mut Findings) {
     for consumer in &history.consumers {
         check_consumer(history, consumer, faults, findings);
     }
@@ -23,12 +23,12 @@ pub(super) fn check(history: &History, faults: &Faults<'_>, findings: &mut Findi
 fn check_consumer(
     history: &History,
     consumer: &ConsumerLog,
-    faults: &Faults<'_>,
+    faults: &FaultWindows<'_>,
     findings: &mut Findings,
 ) {
     // By the consumer's connection, publisher, queue, and the publisher's connection; and over all connections of the publisher.
-    let mut of_link: HashMap<(u32, u16, u16, u32), Latest> = HashMap::new();
-    let mut of_all: HashMap<(u32, u16, u16), Latest> = HashMap::new();
+    let mut per_connection: HashMap<(u32, u16, u16, u32), Latest> = HashMap::new();
+    let mut per_publisher: HashMap<(u32, u16, u16), Latest> = HashMap::new();
     for delivery in consumer
         .deliveries
         .iter()
@@ -37,16 +37,16 @@ fn check_consumer(
         let Some(message) = published(history, delivery, delivery.seq) else {
             continue;
         };
-        let key = (delivery.link, delivery.publisher, delivery.queue);
-        let link_key = (key.0, key.1, key.2, message.link);
-        let before = [of_link.get(&link_key), of_all.get(&key)];
+        let key = (delivery.connection, delivery.publisher, delivery.queue);
+        let connection_key = (key.0, key.1, key.2, message.connection);
+        let before = [per_connection.get(&connection_key), per_publisher.get(&key)];
         let ahead = before
             .into_iter()
             .flatten()
             .find(|latest| must_follow(history, delivery, message, **latest));
         if let Some((seq, at)) = ahead {
-            let excused = faults.touch(consumer.node, *at, delivery.at);
-            findings.add(Class::Reordered, excused, delivery.at, || {
+            let tolerated = faults.overlaps(consumer.node, *at, delivery.at);
+            findings.add(FindingClass::Reordered, tolerated, delivery.at, || {
                 format!(
                     "message {} of publisher {} from {}: came at {} by {}, after message {seq}, which came at {}",
                     delivery.seq,
@@ -60,8 +60,8 @@ fn check_consumer(
         }
         let seen = (delivery.seq, delivery.at);
         for latest in [
-            of_link.entry(link_key).or_insert(seen),
-            of_all.entry(key).or_insert(seen),
+            per_connection.entry(connection_key).or_insert(seen),
+            per_publisher.entry(key).or_insert(seen),
         ] {
             if latest.0 < seen.0 {
                 *latest = seen;
@@ -83,8 +83,9 @@ fn must_follow(
     let Some(later) = published(history, delivery, seq) else {
         return false;
     };
-    let confirmed_before = matches!(message.outcome, Outcome::Confirmed(at) if at < later.sent);
-    message.link == later.link || confirmed_before
+    let confirmed_before =
+        matches!(message.outcome, PublishOutcome::Confirmed(at) if at < later.sent);
+    message.connection == later.connection || confirmed_before
 }
 
 /// The message with this number of the delivery's publisher, if it went to the delivery's queue; anything else is a phantom.

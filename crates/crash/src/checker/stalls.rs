@@ -6,11 +6,11 @@
 //! the next fault waited for its confirm. The second also sees what the way back costs: the node's return, and leaders that move to it.
 
 use super::messages::{node, seconds};
-use super::{Class, Faults, Findings, Limits, SECOND};
-use crate::history::{FaultKind, History, Micros, Outcome, Published};
+use super::{CheckLimits, FaultWindows, FindingClass, Findings, SECOND};
+use crate::history::{FaultKind, History, Micros, PublishOutcome, Published};
 
 /// How long after a fault's end messages are counted to it, if no fault comes before.
-const AFTERMATH: Micros = 15 * SECOND;
+const ATTRIBUTION_WINDOW: Micros = 15 * SECOND;
 
 /// The stall that one fault caused for the clients of the other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,23 +28,27 @@ pub struct Stall {
 /// Measures every fault; one after which nothing flows within the hang limit is a finding.
 pub(super) fn measure(
     history: &History,
-    limits: &Limits,
-    faults: &Faults<'_>,
+    limits: &CheckLimits,
+    faults: &FaultWindows<'_>,
     findings: &mut Findings,
 ) -> Vec<Stall> {
-    let faults = &Faults {
+    let faults = &FaultWindows {
         grace: 0,
         ..*faults
     };
     let mut stalls = Vec::new();
     for (number, fault) in history.faults.iter().enumerate() {
         let next = history.faults.get(number + 1);
-        let over = fault.recovered.unwrap_or(history.end) + AFTERMATH;
+        let over = fault.recovered.unwrap_or(history.end) + ATTRIBUTION_WINDOW;
         let until = next.map_or(over, |next| next.begin.min(over));
-        let mut queues: Vec<Queue> = history.queues.iter().map(|_| Queue::default()).collect();
+        let mut queues: Vec<QueueProgress> = history
+            .queues
+            .iter()
+            .map(|_| QueueProgress::default())
+            .collect();
         let mut slowest = None;
         for publisher in &history.publishers {
-            if faults.touch(publisher.node, fault.begin, fault.begin) {
+            if faults.overlaps(publisher.node, fault.begin, fault.begin) {
                 continue;
             }
             let first = publisher
@@ -52,11 +56,11 @@ pub(super) fn measure(
                 .partition_point(|message| message.sent < fault.begin);
             for message in &publisher.messages[first..] {
                 // Once its own node is at fault, it tells nothing about this one.
-                if faults.touch(publisher.node, message.sent, message.sent) {
+                if faults.overlaps(publisher.node, message.sent, message.sent) {
                     continue;
                 }
-                queues[usize::from(message.queue)].note(message);
-                if let Outcome::Confirmed(at) = message.outcome
+                queues[usize::from(message.queue)].record(message);
+                if let PublishOutcome::Confirmed(at) = message.outcome
                     && message.sent <= until
                 {
                     slowest = slowest.max(Some(at - message.sent));
@@ -71,7 +75,7 @@ pub(super) fn measure(
             };
             let took = queue.confirmed.map(|at| at - fault.begin);
             if took.unwrap_or(history.end.saturating_sub(attempt)) > limits.hang {
-                findings.add(Class::Hung, false, fault.begin, || {
+                findings.add(FindingClass::Hung, false, fault.begin, || {
                     format!(
                         "after {} of {} at {}, nothing published to {name} at another node was confirmed within {}",
                         fault.kind.name(),
@@ -85,7 +89,7 @@ pub(super) fn measure(
         }
         stalls.push(Stall {
             kind: fault.kind,
-            overlapping: fault.hasty || next.is_some_and(|next| next.hasty),
+            overlapping: fault.overlaps_previous || next.is_some_and(|next| next.overlaps_previous),
             flow,
             slowest,
         });
@@ -95,16 +99,16 @@ pub(super) fn measure(
 
 /// The outcomes of the messages published to a queue since the fault.
 #[derive(Default)]
-struct Queue {
+struct QueueProgress {
     attempt: Option<Micros>,
     confirmed: Option<Micros>,
 }
 
-impl Queue {
-    fn note(&mut self, message: &Published) {
+impl QueueProgress {
+    fn record(&mut self, message: &Published) {
         let earlier = |one: Option<Micros>, other| Some(one.map_or(other, |one| one.min(other)));
         self.attempt = earlier(self.attempt, message.sent);
-        if let Outcome::Confirmed(at) = message.outcome {
+        if let PublishOutcome::Confirmed(at) = message.outcome {
             self.confirmed = earlier(self.confirmed, at);
         }
     }

@@ -1,38 +1,38 @@
 //! Histories in a few words, for the checker's tests. Times are in milliseconds.
 
-use super::{Findings, Limits, SECOND, Verdict, check};
+use super::{CheckLimits, Findings, SECOND, Verdict, check};
 use crate::history::{
-    Closed, ConsumerLog, Delivery, End, Fate, FaultKind, FaultLog, History, Link, Micros, Outcome,
-    Published, PublisherLog,
+    CloseReason, ConnectionEnd, ConnectionLog, ConsumerLog, Delivery, FaultKind, FaultLog, History,
+    Micros, PublishOutcome, Published, PublisherLog, Settlement,
 };
 
-pub(super) const LIMITS: Limits = Limits {
+pub(super) const LIMITS: CheckLimits = CheckLimits {
     hang: 30 * SECOND,
     grace: 5 * SECOND,
-    notice: 2 * SECOND,
+    disconnect_delay: 2 * SECOND,
 };
 
 /// A history of two queues, a publisher at node1, and a consumer at each of node1 and node2, that lasts 200 s.
-pub(super) struct Story(pub(super) History);
+pub(super) struct HistoryBuilder(pub(super) History);
 
-impl Story {
+impl HistoryBuilder {
     pub(super) fn new() -> Self {
-        let link = Link {
+        let connection = ConnectionLog {
             opened: 0,
-            closed: Some(Closed {
+            closed: Some(ConnectionEnd {
                 at: ms(200_000),
-                end: End::Ours,
+                reason: CloseReason::ByClient,
             }),
         };
         let consumer = |node| ConsumerLog {
             node,
-            links: vec![link.clone()],
+            connections: vec![connection.clone()],
             ..ConsumerLog::default()
         };
         Self(History {
             queues: vec!["q1".to_owned(), "q2".to_owned()],
             publishers: vec![PublisherLog {
-                links: vec![link.clone()],
+                connections: vec![connection.clone()],
                 ..PublisherLog::default()
             }],
             consumers: vec![consumer(0), consumer(1)],
@@ -42,11 +42,11 @@ impl Story {
     }
 
     /// Publishes one to q1, with this outcome.
-    pub(super) fn publish(mut self, at: u64, outcome: Outcome) -> Self {
-        let link = self.0.publishers[0].links.len() as u32 - 1;
+    pub(super) fn publish(mut self, at: u64, outcome: PublishOutcome) -> Self {
+        let connection = self.0.publishers[0].connections.len() as u32 - 1;
         self.0.publishers[0].messages.push(Published {
             queue: 0,
-            link,
+            connection,
             sent: ms(at),
             outcome,
         });
@@ -55,12 +55,12 @@ impl Story {
 
     /// Publishes one that is confirmed after a millisecond.
     pub(super) fn confirmed(self, at: u64) -> Self {
-        self.publish(at, Outcome::Confirmed(ms(at + 1)))
+        self.publish(at, PublishOutcome::Confirmed(ms(at + 1)))
     }
 
     /// Delivers a message to the consumer's latest connection, for the first time, and acknowledges it after a millisecond.
     pub(super) fn acked(self, consumer: usize, seq: u64, at: u64) -> Self {
-        self.deliver(consumer, seq, at, false, Fate::Acked(ms(at + 1)))
+        self.deliver(consumer, seq, at, false, Settlement::Acked(ms(at + 1)))
     }
 
     /// Delivers a message to the consumer's latest connection.
@@ -70,30 +70,30 @@ impl Story {
         seq: u64,
         at: u64,
         redelivered: bool,
-        fate: Fate,
+        settlement: Settlement,
     ) -> Self {
         let consumer = &mut self.0.consumers[consumer];
         consumer.deliveries.push(Delivery {
-            link: consumer.links.len() as u32 - 1,
+            connection: consumer.connections.len() as u32 - 1,
             publisher: 0,
             queue: 0,
             seq,
             at: ms(at),
             redelivered,
-            fate,
+            settlement,
         });
         self
     }
 
     /// The consumer's connection ends, and it connects again.
-    pub(super) fn reconnect(mut self, consumer: usize, at: u64, again: u64) -> Self {
-        relink(&mut self.0.consumers[consumer].links, at, again);
+    pub(super) fn reconnect(mut self, consumer: usize, at: u64, reopened_at: u64) -> Self {
+        replace_connection(&mut self.0.consumers[consumer].connections, at, reopened_at);
         self
     }
 
     /// The publisher's connection ends, and it connects again.
-    pub(super) fn publisher_reconnects(mut self, at: u64, again: u64) -> Self {
-        relink(&mut self.0.publishers[0].links, at, again);
+    pub(super) fn publisher_reconnects(mut self, at: u64, reopened_at: u64) -> Self {
+        replace_connection(&mut self.0.publishers[0].connections, at, reopened_at);
         self
     }
 
@@ -111,7 +111,7 @@ impl Story {
             begin: ms(begin),
             healed: Some(ms(recovered)),
             recovered: Some(ms(recovered)),
-            hasty: false,
+            overlaps_previous: false,
         });
         self
     }
@@ -125,17 +125,17 @@ impl Story {
     }
 }
 
-fn relink(links: &mut Vec<Link>, at: u64, again: u64) {
-    let last = links.len() - 1;
-    links[last].closed = Some(Closed {
+fn replace_connection(connections: &mut Vec<ConnectionLog>, at: u64, reopened_at: u64) {
+    let last = connections.len() - 1;
+    connections[last].closed = Some(ConnectionEnd {
         at: ms(at),
-        end: End::Lost("reset".to_owned()),
+        reason: CloseReason::Lost("reset".to_owned()),
     });
-    links.push(Link {
-        opened: ms(again),
-        closed: Some(Closed {
+    connections.push(ConnectionLog {
+        opened: ms(reopened_at),
+        closed: Some(ConnectionEnd {
             at: ms(200_000),
-            end: End::Ours,
+            reason: CloseReason::ByClient,
         }),
     });
 }

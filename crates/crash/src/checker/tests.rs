@@ -1,34 +1,37 @@
 //! Planted histories: each class of wrong is found, and what looks like it and is right is not.
 
-use super::testing::{Story, ms};
+use super::testing::{HistoryBuilder, ms};
 use super::*;
-use crate::history::{Closed, End, Fate, FaultKind, Incident, Stranger, StrangerKind};
+use crate::history::{
+    CloseReason, ConnectionEnd, FaultKind, Incident, Settlement, UnexpectedDelivery,
+    UnexpectedReason,
+};
 
 /// The violations by class, without those that there are none of.
-fn found(story: &Story) -> Vec<(Class, u64)> {
-    let findings = story.findings();
+fn violations(history: &HistoryBuilder) -> Vec<(FindingClass, u64)> {
+    let findings = history.findings();
     let of = |class| (class, findings.of(class).violations);
-    Class::ALL
+    FindingClass::ALL
         .map(of)
         .into_iter()
         .filter(|(_, count)| *count > 0)
         .collect()
 }
 
-fn excused(story: &Story, class: Class) -> u64 {
-    story.findings().of(class).excused
+fn tolerated(history: &HistoryBuilder, class: FindingClass) -> u64 {
+    history.findings().of(class).tolerated
 }
 
 #[test]
-fn a_good_round_has_no_findings() {
-    let story = Story::new()
+fn correct_round_has_no_findings() {
+    let history = HistoryBuilder::new()
         .confirmed(10)
         .confirmed(20)
-        .publish(30, Outcome::Refused(ms(31)))
+        .publish(30, PublishOutcome::Refused(ms(31)))
         .acked(0, 0, 12)
         .acked(1, 1, 22);
-    assert_eq!(found(&story), []);
-    let counts = story.verdict().counts;
+    assert_eq!(violations(&history), []);
+    let counts = history.verdict().counts;
     assert_eq!(
         (
             counts.published,
@@ -41,178 +44,185 @@ fn a_good_round_has_no_findings() {
 }
 
 #[test]
-fn a_confirmed_message_that_never_comes_is_lost() {
-    let story = Story::new().confirmed(10).confirmed(20).acked(0, 1, 22);
-    assert_eq!(found(&story), [(Class::Lost, 1)]);
-    let findings = story.findings();
+fn undelivered_confirmed_message_is_lost() {
+    let history = HistoryBuilder::new()
+        .confirmed(10)
+        .confirmed(20)
+        .acked(0, 1, 22);
+    assert_eq!(violations(&history), [(FindingClass::Lost, 1)]);
+    let findings = history.findings();
     assert!(
-        findings.of(Class::Lost).examples[0]
+        findings.of(FindingClass::Lost).examples[0]
             .1
             .contains("message 0 of publisher 0 to q1, confirmed at 0.011 s: never delivered")
     );
 }
 
 #[test]
-fn a_confirmed_message_that_comes_only_to_a_client_that_dies_is_lost() {
-    let story = Story::new()
+fn unacked_message_without_redelivery_is_lost() {
+    let history = HistoryBuilder::new()
         .confirmed(10)
-        .deliver(0, 0, 12, false, Fate::Held)
+        .deliver(0, 0, 12, false, Settlement::Unacked)
         .fault(FaultKind::Kill, 0, 15, 1000)
         .reconnect(0, 20, 1000);
-    assert_eq!(found(&story), [(Class::Lost, 1)]);
-    let again = story.deliver(1, 0, 2000, true, Fate::Acked(ms(2001)));
-    assert_eq!(found(&again), []);
+    assert_eq!(violations(&history), [(FindingClass::Lost, 1)]);
+    let again = history.deliver(1, 0, 2000, true, Settlement::Acked(ms(2001)));
+    assert_eq!(violations(&again), []);
 }
 
 #[test]
-fn a_returned_message_must_come_again() {
-    let story = Story::new()
-        .confirmed(10)
-        .deliver(0, 0, 12, false, Fate::Requeued(ms(13)));
-    assert_eq!(found(&story), [(Class::Lost, 1)]);
-    let again = story.deliver(1, 0, 14, true, Fate::Acked(ms(15)));
-    assert_eq!(found(&again), []);
+fn requeued_message_without_redelivery_is_lost() {
+    let history =
+        HistoryBuilder::new()
+            .confirmed(10)
+            .deliver(0, 0, 12, false, Settlement::Requeued(ms(13)));
+    assert_eq!(violations(&history), [(FindingClass::Lost, 1)]);
+    let again = history.deliver(1, 0, 14, true, Settlement::Acked(ms(15)));
+    assert_eq!(violations(&again), []);
 }
 
 #[test]
-fn unanswered_messages_of_a_broken_connection_may_come_or_not() {
-    let story = Story::new()
+fn unconfirmed_messages_of_lost_connection_are_optional() {
+    let history = HistoryBuilder::new()
         .fault(FaultKind::Kill, 0, 5, 90)
-        .publish(10, Outcome::Unknown)
-        .publish(11, Outcome::Unknown)
+        .publish(10, PublishOutcome::Unknown)
+        .publish(11, PublishOutcome::Unknown)
         .publisher_reconnects(20, 100)
         .acked(1, 1, 50);
-    assert_eq!(found(&story), []);
+    assert_eq!(violations(&history), []);
 }
 
 #[test]
-fn acknowledged_and_seen_again_is_a_duplicate_with_or_without_the_flag() {
+fn redelivery_after_ack_is_duplicate_regardless_of_flag() {
     for flag in [false, true] {
-        let story = Story::new().confirmed(10).acked(0, 0, 12).deliver(
+        let history = HistoryBuilder::new().confirmed(10).acked(0, 0, 12).deliver(
             1,
             0,
             5000,
             flag,
-            Fate::Acked(ms(5001)),
+            Settlement::Acked(ms(5001)),
         );
-        assert_eq!(found(&story), [(Class::Duplicated, 1)]);
+        assert_eq!(violations(&history), [(FindingClass::Duplicated, 1)]);
     }
 }
 
 #[test]
-fn held_and_seen_again_is_a_duplicate_although_another_node_has_died() {
-    let story = Story::new()
+fn redelivery_while_unacked_is_duplicate_despite_fault_elsewhere() {
+    let history = HistoryBuilder::new()
         .confirmed(10)
-        .deliver(0, 0, 12, false, Fate::Acked(ms(4000)))
+        .deliver(0, 0, 12, false, Settlement::Acked(ms(4000)))
         .fault(FaultKind::Kill, 2, 100, 2000)
-        .deliver(1, 0, 300, true, Fate::Acked(ms(301)));
-    assert_eq!(found(&story), [(Class::Duplicated, 1)]);
+        .deliver(1, 0, 300, true, Settlement::Acked(ms(301)));
+    assert_eq!(violations(&history), [(FindingClass::Duplicated, 1)]);
     assert!(
-        story.findings().of(Class::Duplicated).examples[0]
+        history.findings().of(FindingClass::Duplicated).examples[0]
             .1
             .ends_with("while it was held")
     );
 }
 
 #[test]
-fn a_second_copy_is_seen_behind_a_connection_that_ended() {
-    let story = Story::new()
+fn duplicate_is_detected_across_reconnect() {
+    let history = HistoryBuilder::new()
         .confirmed(10)
         .acked(0, 0, 12)
-        .deliver(1, 0, 13, true, Fate::Held)
+        .deliver(1, 0, 13, true, Settlement::Unacked)
         .reconnect(1, 14, 20)
-        .deliver(1, 0, 4000, true, Fate::Acked(ms(4001)));
-    assert_eq!(story.findings().of(Class::Duplicated).violations, 2);
+        .deliver(1, 0, 4000, true, Settlement::Acked(ms(4001)));
+    assert_eq!(
+        history.findings().of(FindingClass::Duplicated).violations,
+        2
+    );
 }
 
 #[test]
-fn duplicates_at_a_node_under_fault_are_excused() {
-    let story = Story::new()
+fn duplicate_on_faulted_node_is_tolerated() {
+    let history = HistoryBuilder::new()
         .confirmed(10)
         .acked(0, 0, 12)
         .fault(FaultKind::Stop, 0, 11, 5000)
-        .deliver(1, 0, 3000, true, Fate::Acked(ms(3001)));
-    assert_eq!(found(&story), []);
-    assert_eq!(excused(&story, Class::Duplicated), 1);
+        .deliver(1, 0, 3000, true, Settlement::Acked(ms(3001)));
+    assert_eq!(violations(&history), []);
+    assert_eq!(tolerated(&history, FindingClass::Duplicated), 1);
 }
 
 #[test]
-fn a_redelivery_needs_the_flag() {
-    let returned = Story::new()
+fn redelivery_without_flag_is_duplicate() {
+    let returned = HistoryBuilder::new()
         .confirmed(10)
-        .deliver(0, 0, 12, false, Fate::Requeued(ms(13)))
-        .deliver(1, 0, 14, false, Fate::Acked(ms(15)));
-    assert_eq!(found(&returned), [(Class::Duplicated, 1)]);
+        .deliver(0, 0, 12, false, Settlement::Requeued(ms(13)))
+        .deliver(1, 0, 14, false, Settlement::Acked(ms(15)));
+    assert_eq!(violations(&returned), [(FindingClass::Duplicated, 1)]);
 
-    let killed = Story::new()
+    let killed = HistoryBuilder::new()
         .confirmed(10)
-        .deliver(0, 0, 12, false, Fate::Held)
+        .deliver(0, 0, 12, false, Settlement::Unacked)
         .fault(FaultKind::Kill, 0, 15, 1000)
         .reconnect(0, 20, 1000)
-        .deliver(1, 0, 2000, false, Fate::Acked(ms(2001)));
-    assert_eq!(found(&killed), []);
-    assert_eq!(excused(&killed, Class::Duplicated), 1);
+        .deliver(1, 0, 2000, false, Settlement::Acked(ms(2001)));
+    assert_eq!(violations(&killed), []);
+    assert_eq!(tolerated(&killed, FindingClass::Duplicated), 1);
 }
 
 #[test]
-fn a_message_of_an_earlier_round_is_a_duplicate() {
-    let mut story = Story::new();
-    story.0.consumers[0].strangers.push(Stranger {
+fn message_from_earlier_round_is_duplicate() {
+    let mut history = HistoryBuilder::new();
+    history.0.consumers[0].unexpected.push(UnexpectedDelivery {
         at: ms(50),
         queue: 0,
-        what: StrangerKind::Earlier {
+        reason: UnexpectedReason::EarlierRound {
             round: 1,
             redelivered: true,
         },
     });
-    assert_eq!(found(&story), [(Class::Duplicated, 1)]);
+    assert_eq!(violations(&history), [(FindingClass::Duplicated, 1)]);
 }
 
 #[test]
-fn messages_of_one_connection_must_come_in_order() {
-    let story = Story::new()
+fn reordering_on_one_connection_is_detected() {
+    let history = HistoryBuilder::new()
         .confirmed(10)
         .confirmed(11)
         .confirmed(12)
         .acked(0, 0, 20)
         .acked(0, 2, 21)
         .acked(0, 1, 22);
-    assert_eq!(found(&story), [(Class::Reordered, 1)]);
+    assert_eq!(violations(&history), [(FindingClass::Reordered, 1)]);
 }
 
 #[test]
-fn orders_of_two_consumers_are_not_compared_and_redeliveries_come_late() {
-    let two = Story::new()
+fn order_check_ignores_other_consumers_and_redeliveries() {
+    let two = HistoryBuilder::new()
         .confirmed(10)
         .confirmed(11)
         .acked(1, 1, 20)
         .acked(0, 0, 21);
-    assert_eq!(found(&two), []);
-    let late = Story::new()
+    assert_eq!(violations(&two), []);
+    let late = HistoryBuilder::new()
         .confirmed(10)
         .confirmed(11)
-        .deliver(0, 0, 20, false, Fate::Requeued(ms(21)))
+        .deliver(0, 0, 20, false, Settlement::Requeued(ms(21)))
         .acked(0, 1, 22)
-        .deliver(0, 0, 23, true, Fate::Acked(ms(24)));
-    assert_eq!(found(&late), []);
+        .deliver(0, 0, 23, true, Settlement::Acked(ms(24)));
+    assert_eq!(violations(&late), []);
 }
 
 #[test]
-fn a_reorder_at_a_node_under_fault_is_excused() {
-    let story = Story::new()
+fn reordering_on_faulted_node_is_tolerated() {
+    let history = HistoryBuilder::new()
         .confirmed(10)
         .confirmed(11)
         .fault(FaultKind::Partition, 0, 12, 100)
         .acked(0, 1, 20)
         .acked(0, 0, 22);
-    assert_eq!(found(&story), []);
-    assert_eq!(excused(&story, Class::Reordered), 1);
+    assert_eq!(violations(&history), []);
+    assert_eq!(tolerated(&history, FindingClass::Reordered), 1);
 }
 
 #[test]
-fn two_connections_have_an_order_only_by_confirms() {
-    let story = |first| {
-        Story::new()
+fn order_across_publisher_connections_requires_confirm() {
+    let history = |first| {
+        HistoryBuilder::new()
             .fault(FaultKind::Kill, 0, 15, 30)
             .publish(10, first)
             .publisher_reconnects(20, 30)
@@ -220,117 +230,128 @@ fn two_connections_have_an_order_only_by_confirms() {
             .acked(1, 1, 50)
             .acked(1, 0, 51)
     };
-    assert_eq!(found(&story(Outcome::Unknown)), []);
+    assert_eq!(violations(&history(PublishOutcome::Unknown)), []);
     assert_eq!(
-        found(&story(Outcome::Confirmed(ms(11)))),
-        [(Class::Reordered, 1)]
+        violations(&history(PublishOutcome::Confirmed(ms(11)))),
+        [(FindingClass::Reordered, 1)]
     );
 }
 
 #[test]
-fn a_message_that_nobody_published_is_a_phantom() {
-    let story = Story::new().confirmed(10).acked(0, 0, 12).acked(0, 1, 13);
-    assert_eq!(found(&story), [(Class::Phantom, 1)]);
+fn unpublished_message_is_phantom() {
+    let history = HistoryBuilder::new()
+        .confirmed(10)
+        .acked(0, 0, 12)
+        .acked(0, 1, 13);
+    assert_eq!(violations(&history), [(FindingClass::Phantom, 1)]);
 
-    let mut stranger = Story::new().confirmed(10).acked(0, 0, 12).acked(0, 0, 13);
-    stranger.0.consumers[0].deliveries[1].publisher = 9;
-    assert_eq!(found(&stranger), [(Class::Phantom, 1)]);
+    let mut unknown_publisher = HistoryBuilder::new()
+        .confirmed(10)
+        .acked(0, 0, 12)
+        .acked(0, 0, 13);
+    unknown_publisher.0.consumers[0].deliveries[1].publisher = 9;
+    assert_eq!(violations(&unknown_publisher), [(FindingClass::Phantom, 1)]);
 }
 
 #[test]
-fn a_message_from_another_queue_is_a_phantom_and_does_not_stand_for_the_real_one() {
-    let mut story = Story::new().confirmed(10).acked(0, 0, 12);
-    story.0.consumers[0].deliveries[0].queue = 1;
-    assert_eq!(found(&story), [(Class::Lost, 1), (Class::Phantom, 1)]);
+fn delivery_from_wrong_queue_is_phantom_and_loss() {
+    let mut history = HistoryBuilder::new().confirmed(10).acked(0, 0, 12);
+    history.0.consumers[0].deliveries[0].queue = 1;
+    assert_eq!(
+        violations(&history),
+        [(FindingClass::Lost, 1), (FindingClass::Phantom, 1)]
+    );
 }
 
 #[test]
-fn a_spoilt_content_is_a_phantom() {
-    let mut story = Story::new();
-    story.0.consumers[1].strangers.push(Stranger {
+fn corrupt_body_is_phantom() {
+    let mut history = HistoryBuilder::new();
+    history.0.consumers[1].unexpected.push(UnexpectedDelivery {
         at: ms(50),
         queue: 1,
-        what: StrangerKind::Spoilt("a body of 40 bytes whose checksum does not match".to_owned()),
+        reason: UnexpectedReason::InvalidBody(
+            "a body of 40 bytes whose checksum does not match".to_owned(),
+        ),
     });
-    assert_eq!(found(&story), [(Class::Phantom, 1)]);
+    assert_eq!(violations(&history), [(FindingClass::Phantom, 1)]);
 }
 
 #[test]
-fn what_was_refused_must_not_come() {
-    let story = Story::new()
-        .publish(10, Outcome::Refused(ms(20)))
+fn delivery_of_nacked_message_is_detected() {
+    let history = HistoryBuilder::new()
+        .publish(10, PublishOutcome::Refused(ms(20)))
         .fault(FaultKind::Partition, 0, 5, 100)
         .acked(0, 0, 50);
-    assert_eq!(found(&story), [(Class::RefusedButApplied, 1)]);
+    assert_eq!(violations(&history), [(FindingClass::RefusedButApplied, 1)]);
 }
 
 #[test]
-fn what_has_a_queue_must_not_be_returned() {
-    let story = Story::new().publish(10, Outcome::Returned(ms(20)));
-    assert_eq!(found(&story), [(Class::Returned, 1)]);
+fn return_of_routable_message_is_detected() {
+    let history = HistoryBuilder::new().publish(10, PublishOutcome::Returned(ms(20)));
+    assert_eq!(violations(&history), [(FindingClass::Returned, 1)]);
 }
 
 #[test]
-fn a_connection_ends_only_with_its_node() {
-    let story = Story::new().reconnect(0, 5000, 5100);
-    assert_eq!(found(&story), [(Class::Dropped, 1)]);
-    let killed = story.fault(FaultKind::Kill, 0, 4900, 5050);
-    assert_eq!(found(&killed), []);
-    assert_eq!(excused(&killed, Class::Dropped), 1);
+fn disconnect_is_tolerated_only_on_faulted_node() {
+    let history = HistoryBuilder::new().reconnect(0, 5000, 5100);
+    assert_eq!(violations(&history), [(FindingClass::Dropped, 1)]);
+    let killed = history.fault(FaultKind::Kill, 0, 4900, 5050);
+    assert_eq!(violations(&killed), []);
+    assert_eq!(tolerated(&killed, FindingClass::Dropped), 1);
 }
 
 #[test]
-fn nonsense_on_the_wire_counts_always() {
-    let mut story = Story::new();
-    story.0.publishers[0].links[0].closed = Some(Closed {
+fn protocol_error_is_always_violation() {
+    let mut history = HistoryBuilder::new();
+    history.0.publishers[0].connections[0].closed = Some(ConnectionEnd {
         at: ms(200_000),
-        end: End::Broken("confirmed twice".to_owned()),
+        reason: CloseReason::ProtocolError("confirmed twice".to_owned()),
     });
-    assert_eq!(found(&story), [(Class::Broken, 1)]);
+    assert_eq!(violations(&history), [(FindingClass::Broken, 1)]);
 }
 
 #[test]
-fn a_client_must_get_back_in_time_once_its_node_works() {
-    let story = |again| {
-        Story::new()
+fn slow_reconnect_after_recovery_is_hang() {
+    let history = |again| {
+        HistoryBuilder::new()
             .fault(FaultKind::Kill, 0, 1000, 40_000)
             .reconnect(0, 1000, again)
     };
-    assert_eq!(found(&story(70_000)), []);
-    assert_eq!(found(&story(80_000)), [(Class::Hung, 1)]);
+    assert_eq!(violations(&history(70_000)), []);
+    assert_eq!(violations(&history(80_000)), [(FindingClass::Hung, 1)]);
 }
 
 #[test]
-fn a_publish_must_be_answered_in_time_if_its_connection_lives() {
-    let never = Story::new().publish(10, Outcome::Unknown);
-    assert_eq!(found(&never), [(Class::Hung, 1)]);
+fn missing_or_late_confirm_on_open_connection_is_hang() {
+    let never = HistoryBuilder::new().publish(10, PublishOutcome::Unknown);
+    assert_eq!(violations(&never), [(FindingClass::Hung, 1)]);
     let late = |at| {
-        Story::new()
-            .publish(10, Outcome::Confirmed(ms(at)))
+        HistoryBuilder::new()
+            .publish(10, PublishOutcome::Confirmed(ms(at)))
             .acked(0, 0, at)
     };
-    assert_eq!(found(&late(29_000)), []);
-    assert_eq!(found(&late(31_000)), [(Class::Hung, 1)]);
+    assert_eq!(violations(&late(29_000)), []);
+    assert_eq!(violations(&late(31_000)), [(FindingClass::Hung, 1)]);
     // Its own node stood still meanwhile.
     let stopped = late(31_000).fault(FaultKind::Stop, 0, 10, 3_000);
-    assert_eq!(found(&stopped), []);
+    assert_eq!(violations(&stopped), []);
 }
 
 #[test]
-fn stalls_are_of_the_slowest_queue_at_the_other_nodes() {
-    let mut story = Story::new()
+fn stall_measures_slowest_queue_on_other_nodes() {
+    let mut history = HistoryBuilder::new()
         .confirmed(990)
-        .publish(1010, Outcome::Confirmed(ms(1480)))
-        .publish(1300, Outcome::Refused(ms(1301)))
-        .publish(1500, Outcome::Confirmed(ms(1510)))
-        .publish(1020, Outcome::Confirmed(ms(1030)))
+        .publish(1010, PublishOutcome::Confirmed(ms(1480)))
+        .publish(1300, PublishOutcome::Refused(ms(1301)))
+        .publish(1500, PublishOutcome::Confirmed(ms(1510)))
+        .publish(1020, PublishOutcome::Confirmed(ms(1030)))
         .fault(FaultKind::Kill, 1, 1000, 3000)
         .fault(FaultKind::Stop, 0, 9000, 9500);
-    story.0.publishers[0].messages[4].queue = 1;
-    story.0.publishers[0]
+    history.0.publishers[0].messages[4].queue = 1;
+    history.0.publishers[0]
         .messages
         .sort_by_key(|message| message.sent);
-    let verdict = story.verdict();
+    let verdict = history.verdict();
     let expected = Stall {
         kind: FaultKind::Kill,
         overlapping: false,
@@ -346,23 +367,23 @@ fn stalls_are_of_the_slowest_queue_at_the_other_nodes() {
 }
 
 #[test]
-fn a_stall_beyond_the_limit_is_a_hang() {
-    let mut story = Story::new().fault(FaultKind::Kill, 1, 1000, 3000);
+fn stall_beyond_limit_is_hang() {
+    let mut history = HistoryBuilder::new().fault(FaultKind::Kill, 1, 1000, 3000);
     for at in (1001..60_000).step_by(100) {
-        story = story.publish(at, Outcome::Refused(ms(at + 1)));
+        history = history.publish(at, PublishOutcome::Refused(ms(at + 1)));
     }
-    assert_eq!(found(&story), [(Class::Hung, 1)]);
-    assert_eq!(story.verdict().stalls[0].flow, None);
+    assert_eq!(violations(&history), [(FindingClass::Hung, 1)]);
+    assert_eq!(history.verdict().stalls[0].flow, None);
 }
 
 #[test]
-fn a_hasty_fault_marks_itself_and_the_one_before() {
-    let mut story = Story::new()
+fn overlap_marks_both_faults() {
+    let mut history = HistoryBuilder::new()
         .fault(FaultKind::Kill, 1, 1000, 3000)
         .fault(FaultKind::Stop, 2, 2000, 3000)
         .fault(FaultKind::Kill, 1, 8000, 9000);
-    story.0.faults[1].hasty = true;
-    let overlapping: Vec<bool> = story
+    history.0.faults[1].overlaps_previous = true;
+    let overlapping: Vec<bool> = history
         .verdict()
         .stalls
         .iter()
@@ -372,18 +393,18 @@ fn a_hasty_fault_marks_itself_and_the_one_before() {
 }
 
 #[test]
-fn a_node_that_ends_by_itself_is_a_finding() {
-    let mut story = Story::new();
-    story.0.incidents.push(Incident {
+fn unexpected_node_exit_is_violation() {
+    let mut history = HistoryBuilder::new();
+    history.0.incidents.push(Incident {
         at: ms(7),
         kind: IncidentKind::Died,
         text: "node2 ended".to_owned(),
     });
-    assert_eq!(found(&story), [(Class::Died, 1)]);
+    assert_eq!(violations(&history), [(FindingClass::Died, 1)]);
 }
 
 #[test]
-fn percentiles_are_values_that_were_measured() {
+fn percentile_uses_nearest_rank() {
     let mut values: Vec<Micros> = (1..=50).rev().collect();
     assert_eq!(percentile(&mut values, 50), Some(25));
     assert_eq!(percentile(&mut values, 99), Some(50));

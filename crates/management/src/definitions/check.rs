@@ -4,39 +4,43 @@
 //! meanwhile can make an import that passes fail.
 
 use super::refusals::Refusals;
-use crate::CHUNK;
+use crate::CHUNK_SIZE;
 use std::collections::BTreeSet;
 use warren_model::command::{
-    DeclareExchange, DeclareQueue, Destination, NodeUp, Place, VhostLimit,
+    DeclareExchange, DeclareQueue, Destination, NodeUp, QueueLocation, VhostLimit,
 };
 use warren_model::{
-    Command, Definition, Incarnation, NodeId, Outcome, Refusal, SessionId, ShardId,
+    Command, CommandOutcome, Definition, Incarnation, NodeId, Refusal, SessionId, ShardId,
 };
 use warren_node::Node;
-use warren_routing::{Applied, Table};
+use warren_routing::{ApplyOutput, Table};
 
 /// The node that stands for all nodes of the cluster in the table that is tried on.
-const STAND_IN: (NodeId, Incarnation) = (NodeId(1), Incarnation(1));
-const SHARD: Place = Place::Shard(ShardId(0));
+const PLACEHOLDER_NODE: (NodeId, Incarnation) = (NodeId(1), Incarnation(1));
+const SHARD: QueueLocation = QueueLocation::Shard(ShardId(0));
 
 /// Tries definitions, and notes what of them would be refused.
-pub(super) async fn check(node: &Node, definitions: &[Definition], refusals: &mut Refusals) {
-    within_queue_limits(&node.metadata().table().read(), definitions, refusals);
+pub(super) async fn validate_import(
+    node: &Node,
+    definitions: &[Definition],
+    refusals: &mut Refusals,
+) {
+    check_queue_limits(&node.metadata().table().read(), definitions, refusals);
     let mut table = Table::new();
-    let context = context(node, definitions).await;
-    for chunk in context.chunks(CHUNK) {
+    let seed = seed_commands(node, definitions).await;
+    for chunk in seed.chunks(CHUNK_SIZE) {
         apply(&mut table, chunk);
         tokio::task::yield_now().await;
     }
-    for chunk in definitions.chunks(CHUNK) {
+    for chunk in definitions.chunks(CHUNK_SIZE) {
         if refusals.is_full() {
             return;
         }
-        if refused(&mut table, chunk).is_some() {
+        if try_import(&mut table, chunk).is_some() {
             // Nothing of it has come about: one by one they show which are refused.
             for definition in chunk {
-                if let Some(refusal) = refused(&mut table, std::slice::from_ref(definition)) {
-                    refusals.of(definition, &refusal);
+                if let Some(refusal) = try_import(&mut table, std::slice::from_ref(definition)) {
+                    refusals.add_definition(definition, &refusal);
                 }
             }
         }
@@ -45,27 +49,32 @@ pub(super) async fn check(node: &Node, definitions: &[Definition], refusals: &mu
 }
 
 /// Carries definitions out, all or none; why it was none.
-fn refused(table: &mut Table, definitions: &[Definition]) -> Option<Refusal> {
-    let definitions = definitions.iter().cloned().map(placed).collect();
+fn try_import(table: &mut Table, definitions: &[Definition]) -> Option<Refusal> {
+    let definitions = definitions
+        .iter()
+        .cloned()
+        .map(with_scratch_location)
+        .collect();
     let outcomes = apply(table, &[Command::Import { definitions }]);
     match outcomes.into_iter().next() {
-        Some(Outcome::Refused(refusal)) => Some(refusal),
-        Some(Outcome::Done | Outcome::Queue { .. } | Outcome::Retry) | None => None,
+        Some(CommandOutcome::Refused(refusal)) => Some(refusal),
+        Some(CommandOutcome::Done | CommandOutcome::Queue { .. } | CommandOutcome::Retry)
+        | None => None,
     }
 }
 
 /// With a place that the table knows.
-fn placed(mut definition: Definition) -> Definition {
+fn with_scratch_location(mut definition: Definition) -> Definition {
     if let Definition::Queue(queue) = &mut definition {
-        queue.place = SHARD;
+        queue.location = SHARD;
     }
     definition
 }
 
 /// Notes virtual hosts that would have more queues than their limit allows. The table that is tried on has not all of their queues, so this is counted here.
-fn within_queue_limits(table: &Table, definitions: &[Definition], refusals: &mut Refusals) {
+fn check_queue_limits(table: &Table, definitions: &[Definition], refusals: &mut Refusals) {
     for (vhost, _) in table.all_vhost_limits() {
-        let Some(limit) = table.vhost_bound(vhost, VhostLimit::MaxQueues) else {
+        let Some(limit) = table.effective_vhost_limit(vhost, VhostLimit::MaxQueues) else {
             continue;
         };
         let is_new = |definition: &&Definition| {
@@ -73,70 +82,72 @@ fn within_queue_limits(table: &Table, definitions: &[Definition], refusals: &mut
                 if queue.vhost == vhost && table.queue(vhost, &queue.name).is_none())
         };
         let new = definitions.iter().filter(is_new).count();
-        let known = table.queue_count_of(vhost);
-        if new > 0 && (known + new) as u64 > limit {
+        let existing = table.queue_count_of(vhost);
+        if new > 0 && (existing + new) as u64 > limit {
             let reason = format!(
-                "vhost '{vhost}' has {known} queues, {new} more are given, and its limit is {limit}: raise that first"
+                "vhost '{vhost}' has {existing} queues, {new} more are given, and its limit is {limit}: raise that first"
             );
             refusals.add(reason, None);
         }
     }
 }
 
-fn apply(table: &mut Table, commands: &[Command]) -> Vec<Outcome> {
-    table.apply(table.index() + 1, commands, &mut Applied::default())
+fn apply(table: &mut Table, commands: &[Command]) -> Vec<CommandOutcome> {
+    table.apply(table.index() + 1, commands, &mut ApplyOutput::default())
 }
 
 /// Commands that recreate every named object that the cluster has.
-async fn context(node: &Node, definitions: &[Definition]) -> Vec<Command> {
-    let mut live = Live {
+async fn seed_commands(node: &Node, definitions: &[Definition]) -> Vec<Command> {
+    let mut builder = SeedBuilder {
         node,
         looked_up: 0,
         commands: vec![
-            Command::FoundCluster {
+            Command::BootstrapCluster {
                 cluster: 1,
                 shards: 1,
             },
             Command::NodeUp(NodeUp {
-                node: STAND_IN.0,
+                node: PLACEHOLDER_NODE.0,
                 name: "stand-in".into(),
                 address: String::new(),
                 amqp: String::new(),
                 http: String::new(),
-                incarnation: STAND_IN.1,
+                incarnation: PLACEHOLDER_NODE.1,
             }),
         ],
     };
     {
         let table = node.metadata().table().read();
         let level = table.level().0;
-        live.commands.push(Command::RaiseLevel { level });
+        builder.commands.push(Command::RaiseLevel { level });
         let vhosts = table.vhosts().map(str::to_owned);
-        live.commands
+        builder
+            .commands
             .extend(vhosts.map(|name| Command::PutVhost { name }));
-        let users: BTreeSet<&str> = definitions.iter().filter_map(user_of).collect();
+        let users: BTreeSet<&str> = definitions.iter().filter_map(required_user).collect();
         let users = users
             .into_iter()
             .filter_map(|user| table.user(user).cloned());
-        live.commands.extend(users.map(Command::PutUser));
+        builder.commands.extend(users.map(Command::PutUser));
     }
     for definition in definitions {
-        live.named_by(definition).await;
+        builder.add_referenced(definition).await;
     }
     // After the queues that are there, whose type does not change any more.
     let table = node.metadata().table().read();
     for vhost in table.vhosts() {
         let details = table.vhost_details(vhost).cloned().unwrap_or_default();
         let vhost = vhost.to_owned();
-        live.commands
+        builder
+            .commands
             .push(Command::SetVhostDetails { vhost, details });
     }
     drop(table);
-    live.commands
+    builder.commands
 }
 
 /// The user that a definition is about, if it has to be there.
-fn user_of(definition: &Definition) -> Option<&str> {
+fn required_user(definition: &Definition) -> Option<&str> {
     if let Definition::Permission(permission) = definition {
         Some(&permission.user)
     } else if let Definition::TopicPermission(permission) = definition {
@@ -149,80 +160,81 @@ fn user_of(definition: &Definition) -> Option<&str> {
 }
 
 /// The cluster's own, as commands that make the like.
-struct Live<'a> {
+struct SeedBuilder<'a> {
     node: &'a Node,
     looked_up: usize,
     commands: Vec<Command>,
 }
 
-impl Live<'_> {
+impl SeedBuilder<'_> {
     /// The exchanges and queues that a definition names.
-    async fn named_by(&mut self, definition: &Definition) {
+    async fn add_referenced(&mut self, definition: &Definition) {
         if let Definition::Exchange(exchange) = definition {
-            self.exchange(&exchange.vhost, &exchange.name).await;
+            self.add_exchange(&exchange.vhost, &exchange.name).await;
         }
         if let Definition::Queue(queue) = definition {
-            self.queue(&queue.vhost, &queue.name).await;
+            self.add_queue(&queue.vhost, &queue.name).await;
         }
         if let Definition::Binding(binding) = definition {
-            self.exchange(&binding.vhost, &binding.source).await;
+            self.add_exchange(&binding.vhost, &binding.source).await;
             match &binding.destination {
-                Destination::Queue(name) => self.queue(&binding.vhost, name).await,
-                Destination::Exchange(name) => self.exchange(&binding.vhost, name).await,
+                Destination::Queue(name) => self.add_queue(&binding.vhost, name).await,
+                Destination::Exchange(name) => self.add_exchange(&binding.vhost, name).await,
             }
         }
     }
 
-    async fn exchange(&mut self, vhost: &str, name: &str) {
+    async fn add_exchange(&mut self, vhost: &str, name: &str) {
         // Built-in exchanges come with the virtual host.
         if !name.is_empty() && !name.starts_with("amq.") {
             let table = self.node.metadata().table().read();
             self.commands
-                .extend(table.exchange(vhost, name).map(|known| {
+                .extend(table.exchange(vhost, name).map(|existing| {
                     Command::DeclareExchange(DeclareExchange {
                         vhost: vhost.to_owned(),
                         name: name.to_owned(),
-                        kind: known.kind.to_owned(),
-                        durable: known.durable,
-                        auto_delete: known.auto_delete,
-                        internal: known.internal,
-                        arguments: known.arguments.to_vec(),
+                        kind: existing.kind.to_owned(),
+                        durable: existing.durable,
+                        auto_delete: existing.auto_delete,
+                        internal: existing.internal,
+                        arguments: existing.arguments.to_vec(),
                     })
                 }));
         }
-        self.breathe().await;
+        self.yield_periodically().await;
     }
 
-    async fn queue(&mut self, vhost: &str, name: &str) {
+    async fn add_queue(&mut self, vhost: &str, name: &str) {
         {
             let table = self.node.metadata().table().read();
-            self.commands.extend(table.queue(vhost, name).map(|known| {
-                Command::DeclareQueue(DeclareQueue {
-                    vhost: vhost.to_owned(),
-                    name: name.to_owned(),
-                    durable: known.durable,
-                    exclusive: known.exclusive.is_some(),
-                    auto_delete: known.auto_delete,
-                    server_named: true,
-                    arguments: known.arguments.to_vec(),
-                    session: SessionId {
-                        node: STAND_IN.0,
-                        incarnation: STAND_IN.1,
-                        number: 1,
-                    },
-                    place: match known.exclusive {
-                        Some(_) => Place::Node(STAND_IN.0, STAND_IN.1),
-                        None => SHARD,
-                    },
-                })
-            }));
+            self.commands
+                .extend(table.queue(vhost, name).map(|existing| {
+                    Command::DeclareQueue(DeclareQueue {
+                        vhost: vhost.to_owned(),
+                        name: name.to_owned(),
+                        durable: existing.durable,
+                        exclusive: existing.exclusive.is_some(),
+                        auto_delete: existing.auto_delete,
+                        server_named: true,
+                        arguments: existing.arguments.to_vec(),
+                        session: SessionId {
+                            node: PLACEHOLDER_NODE.0,
+                            incarnation: PLACEHOLDER_NODE.1,
+                            number: 1,
+                        },
+                        location: match existing.exclusive {
+                            Some(_) => QueueLocation::Node(PLACEHOLDER_NODE.0, PLACEHOLDER_NODE.1),
+                            None => SHARD,
+                        },
+                    })
+                }));
         }
-        self.breathe().await;
+        self.yield_periodically().await;
     }
 
-    async fn breathe(&mut self) {
+    async fn yield_periodically(&mut self) {
         self.looked_up += 1;
-        if self.looked_up.is_multiple_of(CHUNK) {
+        if self.looked_up.is_multiple_of(CHUNK_SIZE) {
             tokio::task::yield_now().await;
         }
     }

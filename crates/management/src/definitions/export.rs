@@ -5,12 +5,16 @@
 //! Exchanges, queues and bindings, of which there may be many, are written while they are sent.
 
 use super::put_arguments;
-use crate::bindings::{copied, put_end};
+use crate::bindings::{collect_bindings, put_destination};
 use crate::error::Error;
-use crate::extract::{Names, Parameters};
-use crate::listing::{Fields, Gone, Pieces, Rows, Text, aside, streamed};
+use crate::extract::{PathParams, QueryParams};
+use crate::listing::{
+    ChunkSender, ClientDisconnected, FieldSink, JsonWriter, RowSource, run_blocking,
+    streamed_response,
+};
 use crate::{
-    CHUNK, Shared, globals, parameters, permissions, policies, topic_permissions, users, vhosts,
+    CHUNK_SIZE, NodeState, globals, parameters, permissions, policies, topic_permissions, users,
+    vhosts,
 };
 use axum::extract::State;
 use axum::http::header::CONTENT_DISPOSITION;
@@ -19,35 +23,35 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use warren_node::Node;
-use warren_routing::{BindingCopy, Wanted};
+use warren_routing::{BindingCopy, BindingFilter};
 
 /// All that the cluster has.
-pub(crate) async fn all(
-    State(node): Shared,
-    parameters: Parameters,
+pub(crate) async fn export_cluster(
+    State(node): NodeState,
+    parameters: QueryParams,
 ) -> Result<(HeaderMap, Response), Error> {
-    let headers = download(&parameters)?;
-    let (answer, vhosts) = {
+    let headers = download_headers(&parameters)?;
+    let (document, vhosts) = {
         let table = node.metadata().table().read();
         let names: Vec<String> = table.vhosts().map(str::to_owned).collect();
-        let answer = json!({
-            "users": table.users().map(|user| users::described(&table, user)).collect::<Vec<_>>(),
-            "vhosts": names.iter().map(|name| vhosts::exported(&table, name)).collect::<Vec<_>>(),
-            "permissions": table.permissions().map(permissions::described).collect::<Vec<_>>(),
-            "topic_permissions": table.topic_permissions().map(topic_permissions::described).collect::<Vec<_>>(),
-            "global_parameters": table.global_parameters().map(globals::described).collect::<Vec<_>>(),
+        let document = json!({
+            "users": table.users().map(|user| users::user_json(&table, user)).collect::<Vec<_>>(),
+            "vhosts": names.iter().map(|name| vhosts::export_json(&table, name)).collect::<Vec<_>>(),
+            "permissions": table.permissions().map(permissions::permission_json).collect::<Vec<_>>(),
+            "topic_permissions": table.topic_permissions().map(topic_permissions::topic_permission_json).collect::<Vec<_>>(),
+            "global_parameters": table.global_parameters().map(globals::global_parameter_json).collect::<Vec<_>>(),
         });
-        (answer, names)
+        (document, names)
     };
-    Ok((headers, exported(node, answer, vhosts, true)))
+    Ok((headers, stream_export(node, document, vhosts, true)))
 }
 
 /// Under which name whoever asks wants to save the answer.
-fn download(parameters: &Parameters) -> Result<HeaderMap, Error> {
+fn download_headers(parameters: &QueryParams) -> Result<HeaderMap, Error> {
     let mut headers = HeaderMap::new();
     if let Some(name) = parameters.get("download") {
-        let plain = |c: char| c.is_ascii_alphanumeric() || " .-_@+()".contains(c);
-        if name.is_empty() || !name.chars().all(plain) {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || " .-_@+()".contains(c);
+        if name.is_empty() || !name.chars().all(is_allowed) {
             return Err(Error::bad_request(format!(
                 "'{name}' is no name of a file to download: use letters, digits and .-_@+()"
             )));
@@ -60,30 +64,35 @@ fn download(parameters: &Parameters) -> Result<HeaderMap, Error> {
 }
 
 /// All that a virtual host has, without saying which one it is.
-pub(crate) async fn vhost(
-    State(node): Shared,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+pub(crate) async fn export_vhost(
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<(HeaderMap, Response), Error> {
-    let headers = download(&parameters)?;
-    permissions::check_ends(&node.metadata().table().read(), Some(&vhost), None)?;
-    Ok((headers, exported(node, json!({}), vec![vhost], false)))
+    let headers = download_headers(&parameters)?;
+    permissions::check_vhost_and_user_exist(&node.metadata().table().read(), Some(&vhost), None)?;
+    Ok((headers, stream_export(node, json!({}), vec![vhost], false)))
 }
 
 /// Whether every virtual host has an exchange of that name from the start.
-fn is_given(exchange: &str) -> bool {
+fn is_built_in(exchange: &str) -> bool {
     exchange.is_empty() || exchange.starts_with("amq.")
 }
 
 /// The definitions of virtual hosts, after what is in `answer` already.
-fn exported(node: Arc<Node>, mut answer: Value, vhosts: Vec<String>, says_vhost: bool) -> Response {
+fn stream_export(
+    node: Arc<Node>,
+    mut document: Value,
+    vhosts: Vec<String>,
+    includes_vhost: bool,
+) -> Response {
     let version = node.compatible_version();
-    answer["rabbit_version"] = version.as_str().into();
-    answer["rabbitmq_version"] = version.into();
-    answer["product_name"] = "Warren".into();
-    answer["product_version"] = env!("CARGO_PKG_VERSION").into();
-    let narrowed = |mut row: Value| {
-        if let Some(fields) = row.as_object_mut().filter(|_| !says_vhost) {
+    document["rabbit_version"] = version.as_str().into();
+    document["rabbitmq_version"] = version.into();
+    document["product_name"] = "Warren".into();
+    document["product_version"] = env!("CARGO_PKG_VERSION").into();
+    let strip_vhost = |mut row: Value| {
+        if let Some(fields) = row.as_object_mut().filter(|_| !includes_vhost) {
             fields.remove("vhost");
         }
         row
@@ -91,42 +100,42 @@ fn exported(node: Arc<Node>, mut answer: Value, vhosts: Vec<String>, says_vhost:
     let (mut all_parameters, mut all_policies) = (Vec::new(), Vec::new());
     for vhost in &vhosts {
         let table = node.metadata().table().read();
-        let parameters = parameters::rows(&table, vhost).into_iter();
-        all_parameters.extend(parameters.map(narrowed));
-        let policies = table.policies(vhost, false).map(policies::described);
-        all_policies.extend(policies.map(narrowed));
+        let parameters = parameters::parameter_rows(&table, vhost).into_iter();
+        all_parameters.extend(parameters.map(strip_vhost));
+        let policies = table.policies(vhost, false).map(policies::policy_json);
+        all_policies.extend(policies.map(strip_vhost));
     }
-    answer["parameters"] = all_parameters.into();
-    answer["policies"] = all_policies.into();
-    let mut begun = answer.to_string();
+    document["parameters"] = all_parameters.into();
+    document["policies"] = all_policies.into();
+    let mut prefix = document.to_string();
     // Lists follow, within the braces.
-    begun.pop();
-    let mut text = Text::default();
-    text.between(&begun);
+    prefix.pop();
+    let mut text = JsonWriter::default();
+    text.write_raw(&prefix);
     let export = Export {
         node,
-        rows: Bindings { says_vhost },
+        rows: ExportRows { includes_vhost },
         text,
     };
-    let vhosts = vhosts.into_iter().map(Vhost::new).collect();
-    streamed(|pieces| export.write(vhosts, pieces))
+    let vhosts = vhosts.into_iter().map(ExportedVhost::new).collect();
+    streamed_response(|sender| export.write(vhosts, sender))
 }
 
 /// An export that is being written.
 struct Export {
     node: Arc<Node>,
-    rows: Bindings,
-    text: Text,
+    rows: ExportRows,
+    text: JsonWriter,
 }
 
 /// A virtual host, and the names of what is written of it, in order.
-struct Vhost {
+struct ExportedVhost {
     name: String,
     exchanges: Vec<String>,
     queues: Vec<String>,
 }
 
-impl Vhost {
+impl ExportedVhost {
     fn new(name: String) -> Self {
         Self {
             name,
@@ -136,12 +145,12 @@ impl Vhost {
     }
 
     /// Whether both ends of a binding are written, or always there.
-    fn has_ends_of(&self, binding: &BindingCopy) -> bool {
+    fn has_endpoints_of(&self, binding: &BindingCopy) -> bool {
         let is_in = |names: &[String], name: &str| {
-            let found = names.binary_search_by(|known| known.as_str().cmp(name));
+            let found = names.binary_search_by(|candidate| candidate.as_str().cmp(name));
             found.is_ok()
         };
-        let has_exchange = |name: &str| is_given(name) || is_in(&self.exchanges, name);
+        let has_exchange = |name: &str| is_built_in(name) || is_in(&self.exchanges, name);
         let has_destination = if binding.to_exchange {
             has_exchange(&binding.destination)
         } else {
@@ -152,91 +161,97 @@ impl Vhost {
 }
 
 impl Export {
-    async fn write(mut self, mut vhosts: Vec<Vhost>, pieces: Pieces) -> Result<(), Gone> {
-        self.text.between(",\"exchanges\":[");
+    async fn write(
+        mut self,
+        mut vhosts: Vec<ExportedVhost>,
+        sender: ChunkSender,
+    ) -> Result<(), ClientDisconnected> {
+        self.text.write_raw(",\"exchanges\":[");
         for vhost in &mut vhosts {
             let mut after = String::new();
             while self.put_exchanges(vhost, &mut after) {
-                pieces.send(&mut self.text).await?;
+                sender.send(&mut self.text).await?;
             }
         }
-        self.text.between("],\"queues\":[");
+        self.text.write_raw("],\"queues\":[");
         for vhost in &mut vhosts {
             let mut after = String::new();
             while self.put_queues(vhost, &mut after) {
-                pieces.send(&mut self.text).await?;
+                sender.send(&mut self.text).await?;
             }
         }
-        self.text.between("],\"bindings\":[");
+        self.text.write_raw("],\"bindings\":[");
         for vhost in vhosts {
-            let mut bindings = copied(&self.node, &vhost.name, Wanted::All).await;
-            let listed = move || {
-                bindings.retain(|binding| vhost.has_ends_of(binding));
+            let mut bindings = collect_bindings(&self.node, &vhost.name, BindingFilter::All).await;
+            let filter_bindings = move || {
+                bindings.retain(|binding| vhost.has_endpoints_of(binding));
                 bindings
             };
-            let bindings = aside(listed).await;
-            pieces.rows(&self.rows, bindings, &mut self.text).await?;
+            let bindings = run_blocking(filter_bindings).await;
+            sender
+                .send_rows(&self.rows, bindings, &mut self.text)
+                .await?;
         }
-        self.text.between("]}");
-        pieces.send(&mut self.text).await
+        self.text.write_raw("]}");
+        sender.send(&mut self.text).await
     }
 
     /// Writes the next exchanges; whether there may be more.
-    fn put_exchanges(&mut self, vhost: &mut Vhost, after: &mut String) -> bool {
+    fn put_exchanges(&mut self, vhost: &mut ExportedVhost, after: &mut String) -> bool {
         let table = self.node.metadata().table().read();
-        let (from, mut seen) = (std::mem::take(after), 0);
-        for exchange in table.exchanges_after(&vhost.name, &from).take(CHUNK) {
-            seen += 1;
+        let (from, mut visited) = (std::mem::take(after), 0);
+        for exchange in table.exchanges_after(&vhost.name, &from).take(CHUNK_SIZE) {
+            visited += 1;
             exchange.name.clone_into(after);
-            if is_given(exchange.name) {
+            if is_built_in(exchange.name) {
                 continue;
             }
             vhost.exchanges.push(exchange.name.to_owned());
             let fields = &mut self.text;
-            fields.row(seen);
+            fields.begin_row(visited);
             fields.put("name", || exchange.name);
             fields.put("type", || exchange.kind);
             fields.put("durable", || exchange.durable);
             fields.put("auto_delete", || exchange.auto_delete);
             fields.put("internal", || exchange.internal);
             self.rows
-                .put_rest(exchange.vhost, exchange.arguments, fields);
+                .put_common_fields(exchange.vhost, exchange.arguments, fields);
         }
-        seen == CHUNK
+        visited == CHUNK_SIZE
     }
 
     /// Writes the next queues; whether there may be more.
-    fn put_queues(&mut self, vhost: &mut Vhost, after: &mut String) -> bool {
+    fn put_queues(&mut self, vhost: &mut ExportedVhost, after: &mut String) -> bool {
         let table = self.node.metadata().table().read();
-        let (from, mut seen) = (std::mem::take(after), 0);
-        for queue in table.queues_after(&vhost.name, &from).take(CHUNK) {
-            seen += 1;
+        let (from, mut visited) = (std::mem::take(after), 0);
+        for queue in table.queues_after(&vhost.name, &from).take(CHUNK_SIZE) {
+            visited += 1;
             queue.name.clone_into(after);
             if queue.exclusive.is_some() {
                 continue;
             }
             vhost.queues.push(queue.name.to_owned());
             let fields = &mut self.text;
-            fields.row(seen);
+            fields.begin_row(visited);
             fields.put("name", || queue.name);
             fields.put("durable", || queue.durable);
             fields.put("auto_delete", || queue.auto_delete);
             let arguments = table.redeclarable_arguments(&queue);
-            self.rows.put_rest(queue.vhost, &arguments, fields);
+            self.rows.put_common_fields(queue.vhost, &arguments, fields);
         }
-        seen == CHUNK
+        visited == CHUNK_SIZE
     }
 }
 
 /// Bindings as they are exported.
-struct Bindings {
+struct ExportRows {
     /// Whether rows say which virtual host they are of.
-    says_vhost: bool,
+    includes_vhost: bool,
 }
 
-impl Bindings {
+impl ExportRows {
     /// The fields that all exported rows end with.
-    fn put_rest(&self, vhost: &str, arguments: &[u8], fields: &mut impl Fields) {
+    fn put_common_fields(&self, vhost: &str, arguments: &[u8], fields: &mut impl FieldSink) {
         if arguments.is_empty() {
             fields.put("arguments", || json!({}));
         } else {
@@ -244,21 +259,21 @@ impl Bindings {
             put_arguments(&mut row, arguments);
             fields.put_all(row);
         }
-        if self.says_vhost {
+        if self.includes_vhost {
             fields.put("vhost", || vhost);
         }
     }
 }
 
-impl Rows for Bindings {
+impl RowSource for ExportRows {
     type Item = BindingCopy;
 
-    fn describe(&self, items: &[BindingCopy], fields: &mut impl Fields) {
+    fn write_rows(&self, items: &[BindingCopy], fields: &mut impl FieldSink) {
         for (item, binding) in items.iter().enumerate() {
-            fields.row(item);
+            fields.begin_row(item);
             fields.put("source", || &*binding.source);
-            put_end(binding, fields);
-            self.put_rest(&binding.vhost, &binding.arguments, fields);
+            put_destination(binding, fields);
+            self.put_common_fields(&binding.vhost, &binding.arguments, fields);
         }
     }
 }

@@ -5,18 +5,18 @@
 //! table takes back those before it. A dry run tries them on a table of its own ([`check`]) and
 //! says what they would do ([`report`]); so all refusals are told, too. Once begun, an import goes
 //! on though its client leaves. One at a time runs on a node. Entries of people's files that nobody
-//! would miss do not stand in the way ([`pass_over`]).
+//! would miss do not stand in the way ([`skip_definitions`]).
 //! Bounds: the largest body, and [`IMPORTED_QUEUES_MAX`] queues.
 
-use super::check::check;
-use super::passed_over::pass_over;
+use super::check::validate_import;
+use super::passed_over::skip_definitions;
 use super::read::{self, Definitions};
 use super::refusals::Refusals;
-use super::{refused, report};
-use crate::bounds::Bounds;
+use super::{import_refused, report};
+use crate::bounds::ResourceLimits;
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters, Upload};
-use crate::{Shared, access, administrators, effects, permissions};
+use crate::extract::{JsonBody, PathParams, QueryParams, Upload};
+use crate::{NodeState, access, administrators, effects, permissions};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -24,76 +24,78 @@ use axum::{Extension, Json};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::command::IMPORTED_QUEUES_MAX;
-use warren_model::{Command, Definition, Outcome};
+use warren_model::{Command, CommandOutcome, Definition};
 use warren_node::Node;
-use warren_node::audit::Who;
+use warren_node::audit::Actor;
 
 /// How long the cluster may take to commit and apply an import.
-const DEADLINE: Duration = Duration::from_secs(60);
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often places are chosen anew.
-const TRIES: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 
 /// Imports definitions of the whole cluster.
-pub(crate) async fn all(
-    State(node): Shared,
-    Extension(bounds): Extension<Bounds>,
-    parameters: Parameters,
+pub(crate) async fn import_cluster(
+    State(node): NodeState,
+    Extension(bounds): Extension<ResourceLimits>,
+    parameters: QueryParams,
     Upload(body): Upload,
 ) -> Result<Response, Error> {
-    imported(&node, &bounds, None, &parameters, body).await
+    run_import(&node, &bounds, None, &parameters, body).await
 }
 
 /// Imports definitions into a virtual host.
-pub(crate) async fn vhost(
-    State(node): Shared,
-    Extension(bounds): Extension<Bounds>,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+pub(crate) async fn import_vhost(
+    State(node): NodeState,
+    Extension(bounds): Extension<ResourceLimits>,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
     Upload(body): Upload,
 ) -> Result<Response, Error> {
-    permissions::check_ends(&node.metadata().table().read(), Some(&vhost), None)?;
-    imported(&node, &bounds, Some(&vhost), &parameters, body).await
+    permissions::check_vhost_and_user_exist(&node.metadata().table().read(), Some(&vhost), None)?;
+    run_import(&node, &bounds, Some(&vhost), &parameters, body).await
 }
 
-async fn imported(
+async fn run_import(
     node: &Arc<Node>,
-    bounds: &Bounds,
+    bounds: &ResourceLimits,
     vhost: Option<&str>,
-    parameters: &Parameters,
-    body: Body,
+    parameters: &QueryParams,
+    body: JsonBody,
 ) -> Result<Response, Error> {
-    let permit = bounds.import()?;
+    let permit = bounds.acquire_import_permit()?;
     let ignored: Vec<&str> = parameters
         .get("ignore")
         .unwrap_or_default()
         .split(',')
         .collect();
-    let (mut definitions, mut refusals) = read::definitions(node, body, vhost, &ignored);
-    within_bounds(&definitions)?;
-    pass_over(node, &mut definitions).await;
-    if let Err(error) = administrators::check(node, parameters, definitions.users()) {
+    let (mut definitions, mut refusals) = read::parse_definitions(node, body, vhost, &ignored);
+    check_queue_count(&definitions)?;
+    skip_definitions(node, &mut definitions).await;
+    if let Err(error) =
+        administrators::check_administrator_remains(node, parameters, definitions.users())
+    {
         refusals.add(error.into_reason(), None);
     }
     let dry_run = parameters.is_true("dry_run");
     if dry_run || !refusals.is_empty() {
-        check(node, &definitions.all, &mut refusals).await;
+        validate_import(node, &definitions.all, &mut refusals).await;
     }
-    refusals.verdict()?;
+    refusals.into_result()?;
     let report = if dry_run || parameters.is_true("report") {
-        Some(report::of(node, &definitions).await)
+        Some(report::build_report(node, &definitions).await)
     } else {
         None
     };
-    let told = effects::of_objects(
+    let headers = effects::header_from_names(
         definitions
             .dropped
             .iter()
             .map(|(object, _)| object.as_str()),
     );
     if !dry_run {
-        let (node, who) = (node.clone(), access::who());
+        let (node, actor) = (node.clone(), access::current_actor());
         let task = tokio::spawn(async move {
-            let result = carry_out(&node, who, definitions).await;
+            let result = commit_import(&node, actor, definitions).await;
             drop(permit);
             result
         });
@@ -102,11 +104,11 @@ async fn imported(
     }
     Ok(match report {
         Some(report) => Json(report).into_response(),
-        None => (StatusCode::NO_CONTENT, told).into_response(),
+        None => (StatusCode::NO_CONTENT, headers).into_response(),
     })
 }
 
-fn within_bounds(definitions: &Definitions) -> Result<(), Error> {
+fn check_queue_count(definitions: &Definitions) -> Result<(), Error> {
     let is_queue = |definition: &&Definition| matches!(definition, Definition::Queue(_));
     let queues = definitions.all.iter().filter(is_queue).count();
     if queues <= IMPORTED_QUEUES_MAX {
@@ -117,20 +119,24 @@ fn within_bounds(definitions: &Definitions) -> Result<(), Error> {
     )))
 }
 
-async fn carry_out(node: &Arc<Node>, who: Who, definitions: Definitions) -> Result<(), Error> {
+async fn commit_import(
+    node: &Arc<Node>,
+    actor: Actor,
+    definitions: Definitions,
+) -> Result<(), Error> {
     let Definitions {
         mut all, passwords, ..
     } = definitions;
-    for (place, password) in passwords {
-        if let Some(Definition::User(user)) = all.get_mut(place) {
+    for (index, password) in passwords {
+        if let Some(Definition::User(user)) = all.get_mut(index) {
             node.access().set_password(user, &password).await;
         }
     }
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         place_queues(node, &mut all)?;
         let definitions = all.clone();
-        let who = || who.clone();
-        let proposed = node.propose_for(&who, Command::Import { definitions }, DEADLINE);
+        let actor = || actor.clone();
+        let proposed = node.propose_for(&actor, Command::Import { definitions }, IMPORT_TIMEOUT);
         let proposed = proposed.await.map_err(|error| {
             Error::unavailable(if error.changed_nothing() {
                 format!("nothing is imported: {error}")
@@ -139,17 +145,17 @@ async fn carry_out(node: &Arc<Node>, who: Who, definitions: Definitions) -> Resu
             })
         })?;
         match proposed.outcome {
-            Outcome::Refused(refusal) => {
+            CommandOutcome::Refused(refusal) => {
                 // That is the first refusal. All of them are found by trying.
                 let mut refusals = Refusals::default();
-                check(node, &all, &mut refusals).await;
-                refusals.verdict()?;
+                validate_import(node, &all, &mut refusals).await;
+                refusals.into_result()?;
                 // The obstacle has gone meanwhile.
-                return Err(refused(&refusal));
+                return Err(import_refused(&refusal));
             }
-            Outcome::Done | Outcome::Queue { .. } => return Ok(()),
+            CommandOutcome::Done | CommandOutcome::Queue { .. } => return Ok(()),
             // A node that was to have queues has gone down, or other imports left too little room in their entry.
-            Outcome::Retry => {}
+            CommandOutcome::Retry => {}
         }
     }
     Err(Error::unavailable(
@@ -164,8 +170,8 @@ fn place_queues(node: &Node, definitions: &mut [Definition]) -> Result<(), Error
         let Definition::Queue(queue) = definition else {
             continue;
         };
-        let place = node.place_of_new(&table, queue);
-        queue.place = place.ok_or_else(|| {
+        let location = node.locate_new_queue(&table, queue);
+        queue.location = location.ok_or_else(|| {
             Error::unavailable(format!(
                 "nothing is imported, since no node is up that could take queue '{}' in vhost '{}'",
                 queue.name, queue.vhost

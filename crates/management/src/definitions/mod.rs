@@ -1,7 +1,7 @@
 //! Definitions as RabbitMQ exports and imports them: one JSON object of lists.
 //!
 //! JSON has fewer types than field tables. Where `arguments` would not come back as they were declared, an export carries them a second time, as AMQP's own
-//! bytes in base64 under [`EXACT`]: RabbitMQ passes over it, and here it is what an import takes, so that bindings keep their identity and AMQP clients
+//! bytes in base64 under [`EXACT_ARGUMENTS_FIELD`]: RabbitMQ passes over it, and here it is what an import takes, so that bindings keep their identity and AMQP clients
 //! can redeclare and unbind with the types that they have always used.
 
 mod check;
@@ -15,22 +15,22 @@ mod report;
 
 use crate::arguments;
 use crate::error::Error;
-use crate::extract::Body;
+use crate::extract::JsonBody;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use warren_model::Refusal;
 
 /// The field with the arguments' exact form.
-const EXACT: &str = "arguments_table";
+const EXACT_ARGUMENTS_FIELD: &str = "arguments_table";
 
 /// An import that is refused as a whole.
-fn refused(refusal: &Refusal) -> Error {
+fn import_refused(refusal: &Refusal) -> Error {
     Error::bad_request(format!("nothing is imported, since {}", refusal.text))
 }
 
 /// Raw field table entries after a round trip through JSON text.
-fn through_text(entries: &[u8]) -> Value {
+fn json_after_round_trip(entries: &[u8]) -> Value {
     let json = arguments::to_json(entries);
     // Numbers with a point may come back a little off.
     serde_json::from_str(&json.to_string()).unwrap_or(json)
@@ -38,33 +38,35 @@ fn through_text(entries: &[u8]) -> Value {
 
 /// Adds arguments to a row, exactly.
 fn put_arguments(row: &mut Value, entries: &[u8]) {
-    let json = through_text(entries);
+    let json = json_after_round_trip(entries);
     let back = json
         .as_object()
         .and_then(|fields| arguments::to_table(fields).ok());
-    if !back.is_some_and(|back| arguments::same(&back, entries)) {
-        row[EXACT] = STANDARD.encode(entries).into();
+    if !back.is_some_and(|back| arguments::equal_ignoring_order(&back, entries)) {
+        row[EXACT_ARGUMENTS_FIELD] = STANDARD.encode(entries).into();
     }
     row["arguments"] = json;
 }
 
 /// Reads arguments, in their exact form if it is given.
-fn arguments(body: &Body) -> Result<Vec<u8>, Error> {
-    let Some(exact) = body.optional_text(EXACT)? else {
+fn arguments(body: &JsonBody) -> Result<Vec<u8>, Error> {
+    let Some(exact) = body.optional_str(EXACT_ARGUMENTS_FIELD)? else {
         return body.arguments();
     };
-    let entries = STANDARD
-        .decode(exact)
-        .map_err(|error| Error::bad_request(format!("{EXACT} is not base64: {error}")))?;
+    let entries = STANDARD.decode(exact).map_err(|error| {
+        Error::bad_request(format!("{EXACT_ARGUMENTS_FIELD} is not base64: {error}"))
+    })?;
     if let Err(error) = warren_protocol::Table::parse(&entries) {
         return Err(Error::bad_request(format!(
-            "{EXACT} is no field table: {error}"
+            "{EXACT_ARGUMENTS_FIELD} is no field table: {error}"
         )));
     }
     match body.0.get("arguments") {
-        Some(given) if *given != through_text(&entries) => Err(Error::bad_request(format!(
-            "arguments and {EXACT} differ: whoever changes arguments takes {EXACT} away"
-        ))),
+        Some(json_arguments) if *json_arguments != json_after_round_trip(&entries) => {
+            Err(Error::bad_request(format!(
+                "arguments and {EXACT_ARGUMENTS_FIELD} differ: whoever changes arguments takes {EXACT_ARGUMENTS_FIELD} away"
+            )))
+        }
         Some(_) | None => Ok(entries),
     }
 }
@@ -84,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn all_types_come_back() {
+    fn all_field_types_round_trip() {
         for value in [
             OwnedValue::I64(1),
             OwnedValue::I32(1),
@@ -100,34 +102,39 @@ mod tests {
         ] {
             let (entries, row) = exported(value.clone());
             let text = row.to_string();
-            let back = Body(serde_json::from_str(&text).unwrap());
+            let back = JsonBody(serde_json::from_str(&text).unwrap());
             assert_eq!(arguments(&back).unwrap(), entries, "{value:?} {text}");
         }
     }
 
     #[test]
-    fn what_json_can_say_is_not_said_twice() {
+    fn exact_encoding_is_omitted_when_json_suffices() {
         for plain in [
             OwnedValue::I64(1),
             OwnedValue::Bool(true),
             OwnedValue::LongStr(b"x".to_vec()),
         ] {
-            assert!(exported(plain).1.get(EXACT).is_none());
+            assert!(exported(plain).1.get(EXACT_ARGUMENTS_FIELD).is_none());
         }
-        assert!(exported(OwnedValue::I32(1)).1.get(EXACT).is_some());
+        assert!(
+            exported(OwnedValue::I32(1))
+                .1
+                .get(EXACT_ARGUMENTS_FIELD)
+                .is_some()
+        );
     }
 
     #[test]
-    fn contradictions_are_refused() {
+    fn conflicting_or_invalid_exact_encoding_is_rejected() {
         let (_, mut row) = exported(OwnedValue::I32(1));
         row["arguments"] = json!({"k": 2});
-        let read = |row: &Value| arguments(&Body(row.as_object().unwrap().clone()));
+        let read = |row: &Value| arguments(&JsonBody(row.as_object().unwrap().clone()));
         assert!(read(&row).is_err());
         for bad in ["*", "AA"] {
-            row[EXACT] = bad.into();
+            row[EXACT_ARGUMENTS_FIELD] = bad.into();
             assert!(read(&row).is_err(), "{bad}");
         }
-        row.as_object_mut().unwrap().remove(EXACT);
+        row.as_object_mut().unwrap().remove(EXACT_ARGUMENTS_FIELD);
         assert!(read(&row).is_ok());
     }
 }

@@ -1,7 +1,7 @@
 //! `rabbitmqctl export_definitions` writes some objects as lists of pairs, `[["max-length", 5]]`:
 //! the values of global parameters, and before RabbitMQ 4 the definitions of operator policies.
 
-use crate::limits::pair;
+use crate::limits::parse_pair;
 use crate::policies::OPERATOR_COMPONENT;
 use serde_json::{Map, Value};
 
@@ -30,7 +30,7 @@ fn restore(value: Option<&mut Value>) {
     let Some(value) = value else { return };
     let pairs = value.as_array().filter(|pairs| !pairs.is_empty());
     let fields: Option<Map<String, Value>> =
-        pairs.and_then(|pairs| pairs.iter().map(pair).collect());
+        pairs.and_then(|pairs| pairs.iter().map(parse_pair).collect());
     if let Some(fields) = fields {
         *value = Value::Object(fields);
     }

@@ -6,13 +6,13 @@
 //! harm nobody: streams, queues and exchanges of plugins' types, the broker's own exchanges, and
 //! bindings of which an end is missing. Each is named, but for the broker's own, which are there as
 //! they should be. A definition in a virtual host that does not exist is left in, and so refused.
-//! Parts of rows are passed over before the file is read: [`pass_over_parts`].
+//! Parts of rows are passed over before the file is read: [`skip_unsupported_fields`].
 
 use super::pairs::rows;
 use super::read::Definitions;
 use crate::nodes::EXCHANGE_TYPES;
 use crate::vhosts::UNSET;
-use crate::{CHUNK, users};
+use crate::{CHUNK_SIZE, users};
 use serde_json::{Map, Value as Json};
 use std::collections::{HashMap, HashSet};
 use warren_model::Definition;
@@ -22,26 +22,26 @@ use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{Table, is_predeclared};
 
 /// The name prefix of the broker's own exchanges.
-const OWN: &str = "amq.";
+const BUILT_IN_PREFIX: &str = "amq.";
 /// The prefix of plugins' exchange types. An unknown type without it is misspelt, and refused.
-const OF_PLUGINS: &str = "x-";
+const PLUGIN_TYPE_PREFIX: &str = "x-";
 const QUEUE_TYPE: &str = "x-queue-type";
 const STREAM: &str = "stream";
 const MQTT: &str = "rabbit_mqtt_qos0_queue";
 const MD5: &str = "rabbit_password_hashing_md5";
 
 /// Whether a definition stays in the import.
-enum Verdict {
-    Stays,
+enum SkipDecision {
+    Keep,
     /// It is there without having been declared.
-    Own,
+    BuiltIn,
     /// Why it is passed over.
-    Passed(String),
+    Skip(String),
 }
 
 /// Objects that an import brings and later parts of it may need.
 #[derive(Default)]
-struct Given {
+struct ImportedObjects {
     vhosts: HashSet<String>,
     /// By virtual host.
     exchanges: HashMap<String, HashSet<String>>,
@@ -49,20 +49,21 @@ struct Given {
 }
 
 /// Takes out of a file's rows what would have them refused; returns the objects, each with a note.
-pub(super) fn pass_over_parts(
+pub(super) fn skip_unsupported_fields(
     table: &Table,
     file: &mut Map<String, Json>,
 ) -> Vec<(String, String)> {
     let name = |row: &Json, key: &str| row[key].as_str().unwrap_or_default().to_owned();
-    let (mut dropped, mut of_streams) = (Vec::new(), HashSet::new());
+    let (mut dropped, mut stream_vhosts) = (Vec::new(), HashSet::new());
     for vhost in rows(file, "vhosts") {
         let name = name(vhost, "name");
-        for place in ["/default_queue_type", "/metadata/default_queue_type"] {
-            if let Some(kind) = vhost.pointer_mut(place).filter(|kind| **kind == STREAM) {
+        for pointer in ["/default_queue_type", "/metadata/default_queue_type"] {
+            if let Some(kind) = vhost.pointer_mut(pointer).filter(|kind| **kind == STREAM) {
                 *kind = UNSET.into();
-                if of_streams.insert(name.clone()) {
-                    let why = "its default queue type is not taken over: there are no streams here";
-                    dropped.push((format!("vhost '{name}'"), why.to_owned()));
+                if stream_vhosts.insert(name.clone()) {
+                    let reason =
+                        "its default queue type is not taken over: there are no streams here";
+                    dropped.push((format!("vhost '{name}'"), reason.to_owned()));
                 }
             }
         }
@@ -72,7 +73,7 @@ pub(super) fn pass_over_parts(
         .filter(|row| row.is_object())
     {
         let may_stream = queue["durable"] != false && queue["auto_delete"] != true;
-        let is_stream = may_stream && of_streams.contains(&name(queue, "vhost"));
+        let is_stream = may_stream && stream_vhosts.contains(&name(queue, "vhost"));
         let implied = match queue["type"].as_str() {
             Some(STREAM | "rabbit_stream_queue") => Some(STREAM),
             Some(MQTT) => Some(MQTT),
@@ -95,10 +96,10 @@ pub(super) fn pass_over_parts(
         }
         // A password that was set after the first import must outlive the second.
         let name = name(user, "name");
-        let known = table.user(&name).filter(|u| !u.password_hash.is_empty());
-        let (mut kept, then) = match known {
-            Some(known) => (
-                users::described(table, known),
+        let existing = table.user(&name).filter(|u| !u.password_hash.is_empty());
+        let (mut kept, consequence) = match existing {
+            Some(existing) => (
+                users::user_json(table, existing),
                 "it keeps the password that it has",
             ),
             None => (
@@ -109,26 +110,28 @@ pub(super) fn pass_over_parts(
         for key in ["password_hash", "hashing_algorithm"] {
             user[key] = kept[key].take();
         }
-        let why = format!("its MD5 hash is not taken over: {then}");
-        dropped.push((format!("user '{name}'"), why));
+        let reason = format!("its MD5 hash is not taken over: {consequence}");
+        dropped.push((format!("user '{name}'"), reason));
     }
     dropped
 }
 
 /// Takes out of an import what is passed over, and names it.
-pub(super) async fn pass_over(node: &Node, definitions: &mut Definitions) {
-    let mut given = Given::default();
+pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions) {
+    let mut imported = ImportedObjects::default();
     // Users come before all that is taken out, so the places of their passwords stay right.
     let mut kept = Vec::with_capacity(definitions.all.len());
     let mut rest = std::mem::take(&mut definitions.all).into_iter().peekable();
     while rest.peek().is_some() {
         {
             let table = node.metadata().table().read();
-            for definition in rest.by_ref().take(CHUNK) {
-                match given.verdict(&table, &definition) {
-                    Verdict::Stays => kept.push(definition),
-                    Verdict::Own => {}
-                    Verdict::Passed(why) => definitions.dropped.push((definition.to_string(), why)),
+            for definition in rest.by_ref().take(CHUNK_SIZE) {
+                match imported.decide(&table, &definition) {
+                    SkipDecision::Keep => kept.push(definition),
+                    SkipDecision::BuiltIn => {}
+                    SkipDecision::Skip(reason) => {
+                        definitions.dropped.push((definition.to_string(), reason))
+                    }
                 }
             }
         }
@@ -137,76 +140,77 @@ pub(super) async fn pass_over(node: &Node, definitions: &mut Definitions) {
     definitions.all = kept;
 }
 
-impl Given {
-    fn verdict(&mut self, table: &Table, definition: &Definition) -> Verdict {
+impl ImportedObjects {
+    fn decide(&mut self, table: &Table, definition: &Definition) -> SkipDecision {
         let (vhost, name) = if let Definition::Vhost { name } = definition {
             self.vhosts.insert(name.clone());
-            return Verdict::Stays;
+            return SkipDecision::Keep;
         } else if let Definition::Exchange(new) = definition {
             (&new.vhost, &new.name)
         } else if let Definition::Queue(new) = definition {
             (&new.vhost, &new.name)
         } else if let Definition::Binding(new) = definition {
-            return self.verdict_of_binding(table, new);
+            return self.decide_binding(table, new);
         } else {
-            return Verdict::Stays;
+            return SkipDecision::Keep;
         };
         if !self.has_vhost(table, vhost) {
-            return Verdict::Stays;
+            return SkipDecision::Keep;
         }
-        if let Some(kind) = lacking(definition) {
-            return Verdict::Passed(format!("not taken over: there are no {kind} here"));
+        if let Some(kind) = unsupported_kind(definition) {
+            return SkipDecision::Skip(format!("not taken over: there are no {kind} here"));
         }
         let by_vhost = if let Definition::Queue(_) = definition {
             &mut self.queues
         } else {
-            if name.is_empty() || name.starts_with(OWN) {
-                return Verdict::Own;
+            if name.is_empty() || name.starts_with(BUILT_IN_PREFIX) {
+                return SkipDecision::BuiltIn;
             }
             &mut self.exchanges
         };
-        if let Some(why) = table.differs(definition) {
-            return Verdict::Passed(format!("stays as it is: {}", why.text));
+        if let Some(refusal) = table.find_conflict(definition) {
+            return SkipDecision::Skip(format!("stays as it is: {}", refusal.text));
         }
         let names = by_vhost.entry(vhost.clone()).or_default();
         names.insert(name.clone());
-        Verdict::Stays
+        SkipDecision::Keep
     }
 
-    fn verdict_of_binding(&self, table: &Table, new: &Binding) -> Verdict {
+    fn decide_binding(&self, table: &Table, new: &Binding) -> SkipDecision {
         let (vhost, source) = (&new.vhost, &new.source);
         if !self.has_vhost(table, vhost) {
-            return Verdict::Stays;
+            return SkipDecision::Keep;
         }
-        let is_given = |by_vhost: &HashMap<String, HashSet<String>>, name: &String| {
+        let is_imported = |by_vhost: &HashMap<String, HashSet<String>>, name: &String| {
             by_vhost
                 .get(vhost)
                 .is_some_and(|names| names.contains(name))
         };
         let has_exchange = |name: &String| {
             is_predeclared(name)
-                || is_given(&self.exchanges, name)
+                || is_imported(&self.exchanges, name)
                 || table.exchange(vhost, name).is_some()
         };
         let has_destination = match &new.destination {
             Destination::Exchange(name) => has_exchange(name),
             Destination::Queue(name) if source.is_empty() && name.as_bytes() == new.key => {
-                return Verdict::Own;
+                return SkipDecision::BuiltIn;
             }
             Destination::Queue(name) => {
-                let known = table.queue(vhost, name);
-                is_given(&self.queues, name) || known.is_some_and(|queue| queue.exclusive.is_none())
+                let existing = table.queue(vhost, name);
+                is_imported(&self.queues, name)
+                    || existing.is_some_and(|queue| queue.exclusive.is_none())
             }
         };
         if source.is_empty() {
-            return Verdict::Passed(
+            return SkipDecision::Skip(
                 "not taken over: the default exchange takes no bindings".into(),
             );
         }
         if has_exchange(source) && has_destination {
-            return Verdict::Stays;
+            return SkipDecision::Keep;
         }
-        Verdict::Passed("not taken over: an end of it is missing, or a connection's own".into())
+        SkipDecision::Skip("not taken over: an end of it is missing, or a connection's own".into())
     }
 
     fn has_vhost(&self, table: &Table, name: &str) -> bool {
@@ -215,17 +219,18 @@ impl Given {
 }
 
 /// The kind of object that a definition is of, if RabbitMQ has it and Warren does not.
-fn lacking(definition: &Definition) -> Option<String> {
+fn unsupported_kind(definition: &Definition) -> Option<String> {
     if let Definition::Exchange(DeclareExchange { kind, .. }) = definition {
-        let lacks = kind.starts_with(OF_PLUGINS) && !EXCHANGE_TYPES.contains(&kind.as_str());
-        return lacks.then(|| format!("exchanges of the type {kind}"));
+        let is_unsupported =
+            kind.starts_with(PLUGIN_TYPE_PREFIX) && !EXCHANGE_TYPES.contains(&kind.as_str());
+        return is_unsupported.then(|| format!("exchanges of the type {kind}"));
     }
     let Definition::Queue(queue) = definition else {
         return None;
     };
     let arguments = FieldTable::parse(&queue.arguments).unwrap_or_default();
-    let is = |kind: &str| matches!(arguments.get(QUEUE_TYPE), Some(Value::LongStr(given)) if given == kind.as_bytes());
+    let has_type = |kind: &str| matches!(arguments.get(QUEUE_TYPE), Some(Value::LongStr(value)) if value == kind.as_bytes());
     let kinds = [(STREAM, "streams"), (MQTT, "queues of MQTT")];
-    let found = kinds.into_iter().find(|(kind, _)| is(kind));
-    found.map(|(_, called)| called.to_owned())
+    let found = kinds.into_iter().find(|(kind, _)| has_type(kind));
+    found.map(|(_, description)| description.to_owned())
 }

@@ -5,13 +5,13 @@
 //! silence: it is refused, unless the request says that it is to be ignored. RabbitMQ's notes on
 //! itself among the global parameters are passed over, and told in the report.
 
-use super::passed_over::pass_over_parts;
+use super::passed_over::skip_unsupported_fields;
 use super::refusals::Refusals;
 use super::{arguments, pairs};
-use crate::administrators::{has_tag, is_administrator};
+use crate::administrators::{has_administrator_tag, is_administrator};
 use crate::error::Error;
-use crate::extract::Body;
-use crate::policies::{Kind, Origin};
+use crate::extract::JsonBody;
+use crate::policies::{PolicyKind, PolicySource};
 use crate::queues::NewQueue;
 use crate::{
     check_name, globals, limits, parameters, permissions, policies, topic_permissions, users,
@@ -21,7 +21,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_model::command::{
-    Binding, DeclareExchange, Destination, ParameterKey, Place, User, VhostDetails,
+    Binding, DeclareExchange, Destination, ParameterKey, QueueLocation, User, VhostDetails,
 };
 use warren_model::{Command, Definition, ShardId};
 use warren_node::Node;
@@ -35,11 +35,11 @@ const CLUSTER_WIDE: [&str; 5] = [
     "global_parameters",
 ];
 /// The other lists.
-const OF_VHOSTS: [&str; 5] = ["exchanges", "queues", "bindings", "policies", "parameters"];
+const PER_VHOST: [&str; 5] = ["exchanges", "queues", "bindings", "policies", "parameters"];
 /// Lists of which RabbitMQ's exports of one virtual host say in each row which one it was.
-const SAYS_ITS_VHOST: [&str; 2] = ["policies", "parameters"];
+const LISTS_WITH_SOURCE_VHOST: [&str; 2] = ["policies", "parameters"];
 /// Global parameters with which RabbitMQ notes what a cluster is, and no other one. Its name is another matter: that is given, and moves with the definitions.
-const ABOUT_THE_CLUSTER: [&str; 2] = ["internal_cluster_id", "cluster_tags"];
+const CLUSTER_IDENTITY_PARAMETERS: [&str; 2] = ["internal_cluster_id", "cluster_tags"];
 
 /// Definitions to be imported, in an order in which they can succeed.
 #[derive(Debug, Default)]
@@ -52,97 +52,105 @@ pub(super) struct Definitions {
     pub(super) dropped: Vec<(String, String)>,
 }
 
-struct Reader<'a> {
+struct ImportParser<'a> {
     lists: serde_json::Map<String, Value>,
     /// The virtual host that all belongs to, if the path says so.
     vhost: Option<&'a str>,
     /// The kinds of entry that have no equivalent, with their counts.
-    left_out: BTreeMap<String, usize>,
+    unsupported: BTreeMap<String, usize>,
     refusals: Refusals,
 }
 
 /// Reads definitions, and notes what cannot be read; of `ignored` lists nothing is looked at.
-pub(super) fn definitions(
+pub(super) fn parse_definitions(
     node: &Arc<Node>,
-    body: Body,
+    body: JsonBody,
     vhost: Option<&str>,
     ignored: &[&str],
 ) -> (Definitions, Refusals) {
-    let mut reader = Reader {
+    let mut parser = ImportParser {
         lists: body.0,
         vhost,
-        left_out: BTreeMap::new(),
+        unsupported: BTreeMap::new(),
         refusals: Refusals::default(),
     };
-    reader.check_has_lists();
-    pairs::restore_objects(&mut reader.lists);
+    parser.check_has_lists();
+    pairs::restore_objects(&mut parser.lists);
     for name in ignored {
-        reader.lists.remove(*name);
+        parser.lists.remove(*name);
     }
     if vhost.is_some() {
         for name in CLUSTER_WIDE {
-            reader.note(name);
+            parser.record_unsupported(name);
         }
     }
     let mut definitions = Definitions {
-        dropped: pass_over_parts(&node.metadata().table().read(), &mut reader.lists),
+        dropped: skip_unsupported_fields(&node.metadata().table().read(), &mut parser.lists),
         ..Definitions::default()
     };
     // Last, so that they do not stand in the way of what is imported.
-    let mut limits = definitions.add_vhosts(&mut reader);
-    limits.extend(definitions.add_users(&mut reader, node));
+    let mut limits = definitions.add_vhosts(&mut parser);
+    limits.extend(definitions.add_users(&mut parser, node));
     let all = &mut definitions.all;
-    reader.add(all, "permissions", |body| {
+    parser.add(all, "permissions", |body| {
         let (user, vhost) = (
-            body.text("user")?.to_owned(),
-            body.text("vhost")?.to_owned(),
+            body.required_str("user")?.to_owned(),
+            body.required_str("vhost")?.to_owned(),
         );
-        permissions::read(user, vhost, body).map(Definition::Permission)
+        permissions::parse_permission(user, vhost, body).map(Definition::Permission)
     });
-    reader.add(all, "topic_permissions", |body| {
-        topic_permissions::read(named(body, "user")?, named(body, "vhost")?, body)
-            .map(Definition::TopicPermission)
+    parser.add(all, "topic_permissions", |body| {
+        topic_permissions::parse_topic_permission(
+            checked_name(body, "user")?,
+            checked_name(body, "vhost")?,
+            body,
+        )
+        .map(Definition::TopicPermission)
     });
-    reader.add(all, "exchanges", |body| {
-        exchange(body).map(Definition::Exchange)
+    parser.add(all, "exchanges", |body| {
+        parse_exchange(body).map(Definition::Exchange)
     });
-    reader.add(all, "queues", |body| {
+    parser.add(all, "queues", |body| {
         // Its place is chosen when it is declared.
-        let declare = queue(body)?.at(Place::Shard(ShardId(0)), node.own_session());
+        let declare =
+            parse_queue(body)?.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
         Ok(Definition::Queue(declare))
     });
-    reader.add(all, "bindings", |body| {
-        binding(node, body).map(Definition::Binding)
+    parser.add(all, "bindings", |body| {
+        parse_binding(node, body).map(Definition::Binding)
     });
-    for (name, value) in reader.list("global_parameters", globals::read) {
-        let is_own = ABOUT_THE_CLUSTER.contains(&name.as_str());
+    for (name, value) in parser.parse_list("global_parameters", globals::parse_global_parameter) {
+        let is_cluster_identity = CLUSTER_IDENTITY_PARAMETERS.contains(&name.as_str());
         let global = Definition::GlobalParameter { name, value };
-        if is_own {
+        if is_cluster_identity {
             let dropped = (global.to_string(), "not taken over".to_owned());
             definitions.dropped.push(dropped);
         } else {
             all.push(global);
         }
     }
-    reader.add(all, "policies", |body| {
-        let (vhost, name) = (named(body, "vhost")?, name(body)?);
-        policies::read(Kind::Policy, Origin::Export, vhost, name, body).map(Definition::Policy)
+    parser.add(all, "policies", |body| {
+        let (vhost, name) = (checked_name(body, "vhost")?, name_field(body)?);
+        policies::parse_policy(PolicyKind::Policy, PolicySource::Export, vhost, name, body)
+            .map(Definition::Policy)
     });
-    all.extend(defined(limits));
-    let parameters = reader.list("parameters", |body| {
+    all.extend(commands_to_definitions(limits));
+    let parameters = parser.parse_list("parameters", |body| {
         let parameter = ParameterKey {
-            vhost: named(body, "vhost")?,
-            component: named(body, "component")?,
-            name: name(body)?,
+            vhost: checked_name(body, "vhost")?,
+            component: checked_name(body, "component")?,
+            name: name_field(body)?,
         };
-        parameters::read(parameter, Origin::Export, body)
+        parameters::parse_parameter(parameter, PolicySource::Export, body)
     });
-    all.extend(defined(parameters.into_iter().flatten()));
-    (definitions, reader.finish(ignored))
+    all.extend(commands_to_definitions(parameters.into_iter().flatten()));
+    (definitions, parser.finish(ignored))
 }
 
 /// The definitions made by commands that each set something.
-fn defined(commands: impl IntoIterator<Item = Command>) -> impl Iterator<Item = Definition> {
+fn commands_to_definitions(
+    commands: impl IntoIterator<Item = Command>,
+) -> impl Iterator<Item = Definition> {
     let definitions = commands.into_iter().map(Definition::try_from);
     definitions.filter_map(Result::ok)
 }
@@ -150,55 +158,59 @@ fn defined(commands: impl IntoIterator<Item = Command>) -> impl Iterator<Item = 
 impl Definitions {
     /// Each user, and whether it will be an administrator who can log in.
     pub(super) fn users(&self) -> impl Iterator<Item = (&str, bool)> {
-        let with_password = self.with_password();
-        self.all.iter().enumerate().filter_map(move |(place, one)| {
-            let Definition::User(user) = one else {
-                return None;
-            };
-            let has_password = with_password.contains(&place);
-            let after = is_administrator(user) || has_password && has_tag(user);
-            Some((user.name.as_str(), after))
-        })
+        let with_password = self.users_with_password();
+        self.all
+            .iter()
+            .enumerate()
+            .filter_map(move |(index, definition)| {
+                let Definition::User(user) = definition else {
+                    return None;
+                };
+                let has_password = with_password.contains(&index);
+                let after = is_administrator(user) || has_password && has_administrator_tag(user);
+                Some((user.name.as_str(), after))
+            })
     }
 
     /// Which of all are users that are given a password. It is hashed only once nothing speaks
     /// against the import.
-    pub(super) fn with_password(&self) -> BTreeSet<usize> {
-        let given = self.passwords.iter();
-        let given = given.filter(|(_, password)| !password.is_empty());
-        given.map(|(place, _)| *place).collect()
+    pub(super) fn users_with_password(&self) -> BTreeSet<usize> {
+        let passwords = self.passwords.iter();
+        let passwords = passwords.filter(|(_, password)| !password.is_empty());
+        passwords.map(|(index, _)| *index).collect()
     }
 
     /// Returns what sets the limits that the rows name.
-    fn add_vhosts(&mut self, reader: &mut Reader<'_>) -> Vec<Command> {
-        let vhosts = reader.list("vhosts", |body| {
-            let name = name(body)?;
-            let limits = limits::read_vhost(&name, body.0.get("limits").unwrap_or(&Value::Null))?;
-            let said = said_of_vhost(&name, body)?;
-            Ok((Definition::Vhost { name }, said, limits))
+    fn add_vhosts(&mut self, parser: &mut ImportParser<'_>) -> Vec<Command> {
+        let vhosts = parser.parse_list("vhosts", |body| {
+            let name = name_field(body)?;
+            let limits =
+                limits::parse_vhost_limits(&name, body.0.get("limits").unwrap_or(&Value::Null))?;
+            let metadata = parse_vhost_metadata(&name, body)?;
+            Ok((Definition::Vhost { name }, metadata, limits))
         });
         let mut all = Vec::new();
-        for (vhost, said, limits) in vhosts {
+        for (vhost, metadata, limits) in vhosts {
             self.all.push(vhost);
-            self.all.extend(said);
+            self.all.extend(metadata);
             all.extend(limits);
         }
         all
     }
 
     /// Returns what sets the limits that the rows name.
-    fn add_users(&mut self, reader: &mut Reader<'_>, node: &Arc<Node>) -> Vec<Command> {
-        let users = reader.list("users", |body| {
-            let (user, password) = user(node, body)?;
-            let given = body.0.get("limits").unwrap_or(&Value::Null);
-            let limits = limits::read_user(&user.name, given)?;
+    fn add_users(&mut self, parser: &mut ImportParser<'_>, node: &Arc<Node>) -> Vec<Command> {
+        let users = parser.parse_list("users", |body| {
+            let (user, password) = parse_user_entry(node, body)?;
+            let limits_json = body.0.get("limits").unwrap_or(&Value::Null);
+            let limits = limits::parse_user_limits(&user.name, limits_json)?;
             Ok((user, password, limits))
         });
         let mut all = Vec::new();
         for (user, password, limits) in users {
-            let place = self.all.len();
+            let index = self.all.len();
             self.passwords
-                .extend(password.map(|secret| (place, secret)));
+                .extend(password.map(|secret| (index, secret)));
             self.all.push(Definition::User(user));
             all.extend(limits);
         }
@@ -206,11 +218,11 @@ impl Definitions {
     }
 }
 
-impl Reader<'_> {
+impl ImportParser<'_> {
     /// Refuses a file that is something else, such as a saved error. `{}` is taken, as RabbitMQ
     /// takes it: templates begin so.
     fn check_has_lists(&mut self) {
-        let mut known = CLUSTER_WIDE.iter().chain(&OF_VHOSTS);
+        let mut known = CLUSTER_WIDE.iter().chain(&PER_VHOST);
         if !self.lists.is_empty() && !known.any(|list| self.lists.contains_key(*list)) {
             let found: Vec<&str> = self.lists.keys().take(5).map(String::as_str).collect();
             let reason = format!(
@@ -226,13 +238,17 @@ impl Reader<'_> {
         &mut self,
         to: &mut Vec<Definition>,
         list: &str,
-        read: impl Fn(&Body) -> Result<Definition, Error>,
+        read: impl Fn(&JsonBody) -> Result<Definition, Error>,
     ) {
-        to.extend(self.list(list, read));
+        to.extend(self.parse_list(list, read));
     }
 
     /// Reads each item of a list, which may be left out.
-    fn list<T>(&mut self, list: &str, read: impl Fn(&Body) -> Result<T, Error>) -> Vec<T> {
+    fn parse_list<T>(
+        &mut self,
+        list: &str,
+        read: impl Fn(&JsonBody) -> Result<T, Error>,
+    ) -> Vec<T> {
         let items = match self.lists.remove(list) {
             None | Some(Value::Null) => return Vec::new(),
             Some(Value::Array(items)) => items,
@@ -244,21 +260,22 @@ impl Reader<'_> {
         };
         let mut all = Vec::with_capacity(items.len());
         for (position, item) in items.into_iter().enumerate() {
-            let place = format!("{list}[{position}]");
+            let entry_label = format!("{list}[{position}]");
             let Value::Object(fields) = item else {
-                let reason = format!("{place}: must be an object, not {item}");
+                let reason = format!("{entry_label}: must be an object, not {item}");
                 self.refusals.add(reason, None);
                 continue;
             };
-            let mut body = Body(fields);
+            let mut body = JsonBody(fields);
             match self
                 .put_in_vhost(list, &mut body)
                 .and_then(|()| read(&body))
             {
-                Ok(one) => all.push(one),
+                Ok(parsed) => all.push(parsed),
                 Err(error) => {
-                    let error = error.within(&format!("{place}{}", names(list, &body)));
-                    let object = called(list, &body);
+                    let error = error
+                        .with_context(&format!("{entry_label}{}", describe_entry(list, &body)));
+                    let object = object_label(list, &body);
                     self.refusals.add(error.into_reason(), object);
                 }
             }
@@ -267,11 +284,11 @@ impl Reader<'_> {
     }
 
     /// Puts an item into the virtual host that all belongs to, if there is one.
-    fn put_in_vhost(&self, list: &str, item: &mut Body) -> Result<(), Error> {
+    fn put_in_vhost(&self, list: &str, item: &mut JsonBody) -> Result<(), Error> {
         if let Some(vhost) = self.vhost {
             let fields = &mut item.0;
             match fields.get("vhost") {
-                Some(other) if other != vhost && !SAYS_ITS_VHOST.contains(&list) => {
+                Some(other) if other != vhost && !LISTS_WITH_SOURCE_VHOST.contains(&list) => {
                     return Err(Error::bad_request(format!(
                         "belongs to vhost {other}, not to '{vhost}'"
                     )));
@@ -283,11 +300,11 @@ impl Reader<'_> {
     }
 
     /// Notes a list that has no equivalent, and takes it away.
-    fn note(&mut self, name: &str) {
+    fn record_unsupported(&mut self, name: &str) {
         if let Some(Value::Array(items)) = self.lists.remove(name)
             && !items.is_empty()
         {
-            self.left_out.insert(name.to_owned(), items.len());
+            self.unsupported.insert(name.to_owned(), items.len());
         }
     }
 
@@ -295,16 +312,16 @@ impl Reader<'_> {
     fn finish(mut self, ignored: &[&str]) -> Refusals {
         let names: Vec<String> = self.lists.keys().cloned().collect();
         for name in names {
-            self.note(&name);
+            self.record_unsupported(&name);
         }
-        self.left_out
+        self.unsupported
             .retain(|name, _| !ignored.contains(&name.as_str()));
-        if self.left_out.is_empty() {
+        if self.unsupported.is_empty() {
             return self.refusals;
         }
-        let list = |of: &dyn Fn((&String, &usize)) -> String, between: &str| {
-            let texts: Vec<String> = self.left_out.iter().map(of).collect();
-            texts.join(between)
+        let list = |format_entry: &dyn Fn((&String, &usize)) -> String, separator: &str| {
+            let texts: Vec<String> = self.unsupported.iter().map(format_entry).collect();
+            texts.join(separator)
         };
         let reason = format!(
             "there is no equivalent here of: {}; to import the rest, add ?ignore={}",
@@ -318,8 +335,8 @@ impl Reader<'_> {
 
 /// The names of a row's object, for finding it in a large file: ` (queue 'orders', vhost 'shop')`.
 /// Nothing if it does not say.
-fn names(list: &str, row: &Body) -> String {
-    let own = match list {
+fn describe_entry(list: &str, row: &JsonBody) -> String {
+    let name_label = match list {
         "vhosts" => "vhost",
         "users" => "user",
         "exchanges" => "exchange",
@@ -328,25 +345,25 @@ fn names(list: &str, row: &Body) -> String {
         _ => "name",
     };
     let keys = [
-        ("name", own),
+        ("name", name_label),
         ("user", "user"),
         ("source", "source"),
         ("destination", "destination"),
         ("vhost", "vhost"),
     ];
-    let given = keys.iter().filter_map(|(key, called)| {
+    let parts = keys.iter().filter_map(|(key, label)| {
         let name = row.0.get(*key)?.as_str()?;
-        Some(format!("{called} '{name}'"))
+        Some(format!("{label} '{name}'"))
     });
-    let given: Vec<String> = given.collect();
-    if given.is_empty() {
+    let parts: Vec<String> = parts.collect();
+    if parts.is_empty() {
         return String::new();
     }
-    format!(" ({})", given.join(", "))
+    format!(" ({})", parts.join(", "))
 }
 
 /// How definitions call what a row describes, if others may need it.
-fn called(list: &str, row: &Body) -> Option<String> {
+fn object_label(list: &str, row: &JsonBody) -> Option<String> {
     let text = |key| row.0.get(key).and_then(Value::as_str);
     let (name, vhost) = (text("name")?, text("vhost"));
     match list {
@@ -358,45 +375,48 @@ fn called(list: &str, row: &Body) -> Option<String> {
     }
 }
 
-fn name(body: &Body) -> Result<String, Error> {
-    named(body, "name")
+fn name_field(body: &JsonBody) -> Result<String, Error> {
+    checked_name(body, "name")
 }
 
-fn named(body: &Body, key: &str) -> Result<String, Error> {
-    let name = body.text(key)?;
+fn checked_name(body: &JsonBody, key: &str) -> Result<String, Error> {
+    let name = body.required_str(key)?;
     check_name(key, name)?;
     Ok(name.to_owned())
 }
 
 /// A virtual host's details in a row. RabbitMQ puts them beside the name, under `metadata`, or
 /// both.
-fn said_of_vhost(vhost: &str, body: &Body) -> Result<Vec<Definition>, Error> {
-    let mut said = body.0.clone();
+fn parse_vhost_metadata(vhost: &str, body: &JsonBody) -> Result<Vec<Definition>, Error> {
+    let mut merged = body.0.clone();
     if let Some(Value::Object(metadata)) = body.0.get("metadata") {
         for (key, value) in metadata {
-            said.entry(key.clone()).or_insert_with(|| value.clone());
+            merged.entry(key.clone()).or_insert_with(|| value.clone());
         }
     }
-    let said = Body(said);
-    let details = vhosts::details(&said, VhostDetails::default())?;
+    let merged = JsonBody(merged);
+    let details = vhosts::parse_details(&merged, VhostDetails::default())?;
     let details = details.map(|details| Definition::VhostDetails {
         vhost: vhost.to_owned(),
         details,
     });
-    let protection = vhosts::wanted_protection(&said)?;
+    let protection = vhosts::parse_protection(&merged)?;
     let protection = protection.map(|wanted| vhosts::set_protection(vhost, wanted));
-    Ok(details.into_iter().chain(defined(protection)).collect())
+    Ok(details
+        .into_iter()
+        .chain(commands_to_definitions(protection))
+        .collect())
 }
 
-fn user(node: &Arc<Node>, body: &Body) -> Result<(User, Option<String>), Error> {
-    users::read(node, name(body)?, body)
+fn parse_user_entry(node: &Arc<Node>, body: &JsonBody) -> Result<(User, Option<String>), Error> {
+    users::parse_user(node, name_field(body)?, body)
 }
 
-fn exchange(body: &Body) -> Result<DeclareExchange, Error> {
+fn parse_exchange(body: &JsonBody) -> Result<DeclareExchange, Error> {
     Ok(DeclareExchange {
-        vhost: named(body, "vhost")?,
-        name: name(body)?,
-        kind: body.text("type")?.to_owned(),
+        vhost: checked_name(body, "vhost")?,
+        name: name_field(body)?,
+        kind: body.required_str("type")?.to_owned(),
         durable: body.flag_or("durable", true)?,
         auto_delete: body.flag("auto_delete")?,
         internal: body.flag("internal")?,
@@ -404,10 +424,10 @@ fn exchange(body: &Body) -> Result<DeclareExchange, Error> {
     })
 }
 
-fn queue(body: &Body) -> Result<NewQueue, Error> {
-    let name = name(body)?;
+fn parse_queue(body: &JsonBody) -> Result<NewQueue, Error> {
+    let name = name_field(body)?;
     Ok(NewQueue {
-        vhost: named(body, "vhost")?,
+        vhost: checked_name(body, "vhost")?,
         durable: body.flag_or("durable", true)?,
         auto_delete: body.flag("auto_delete")?,
         server_named: name.starts_with("amq.gen-"),
@@ -416,9 +436,9 @@ fn queue(body: &Body) -> Result<NewQueue, Error> {
     })
 }
 
-fn binding(node: &Node, body: &Body) -> Result<Binding, Error> {
-    let destination = named(body, "destination")?;
-    let destination = match body.text("destination_type")? {
+fn parse_binding(node: &Node, body: &JsonBody) -> Result<Binding, Error> {
+    let destination = checked_name(body, "destination")?;
+    let destination = match body.required_str("destination_type")? {
         "queue" => Destination::Queue(destination),
         "exchange" => Destination::Exchange(destination),
         other => {
@@ -428,10 +448,10 @@ fn binding(node: &Node, body: &Body) -> Result<Binding, Error> {
         }
     };
     Ok(Binding {
-        vhost: named(body, "vhost")?,
-        source: named(body, "source")?,
+        vhost: checked_name(body, "vhost")?,
+        source: checked_name(body, "source")?,
         destination,
-        key: named(body, "routing_key")?.into_bytes(),
+        key: checked_name(body, "routing_key")?.into_bytes(),
         arguments: arguments(body)?,
         session: node.own_session(),
     })

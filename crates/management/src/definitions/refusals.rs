@@ -9,12 +9,12 @@ use warren_model::command::{Binding, Destination, Permission, TopicPermission};
 use warren_model::{Definition, Refusal};
 
 /// So many refusals are told.
-const TOLD_MAX: usize = 100;
+const REPORTED_MAX: usize = 100;
 
 /// Reasons why an import cannot come about; none so far.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
-    told: Vec<String>,
+    reasons: Vec<String>,
     /// The refused objects, as definitions are called in texts.
     objects: BTreeSet<String>,
 }
@@ -23,36 +23,36 @@ impl Refusals {
     /// Notes a reason, and what is refused for it, if others may need that.
     pub(super) fn add(&mut self, reason: String, object: Option<String>) {
         if !self.is_full() {
-            self.told.push(reason);
+            self.reasons.push(reason);
             self.objects.extend(object);
         }
     }
 
     /// Notes that a definition is refused, unless it is because of another one that is.
-    pub(super) fn of(&mut self, definition: &Definition, refusal: &Refusal) {
-        if !needed(definition).any(|object| self.objects.contains(&object)) {
+    pub(super) fn add_definition(&mut self, definition: &Definition, refusal: &Refusal) {
+        if !dependencies(definition).any(|object| self.objects.contains(&object)) {
             self.add(refusal.text.clone(), Some(definition.to_string()));
         }
     }
 
     /// Whether no more are told.
     pub(super) fn is_full(&self) -> bool {
-        self.told.len() >= TOLD_MAX
+        self.reasons.len() >= REPORTED_MAX
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.told.is_empty()
+        self.reasons.is_empty()
     }
 
     /// The error that tells all of them, one a line, if there are any.
-    pub(super) fn verdict(self) -> Result<(), Error> {
-        let count = match self.told.len() {
+    pub(super) fn into_result(self) -> Result<(), Error> {
+        let count = match self.reasons.len() {
             0 => return Ok(()),
             1 => String::new(),
-            TOLD_MAX => format!("{TOLD_MAX} things in it are refused, and maybe more:\n"),
+            REPORTED_MAX => format!("{REPORTED_MAX} things in it are refused, and maybe more:\n"),
             count => format!("{count} things in it are refused:\n"),
         };
-        let all = self.told.join("\n");
+        let all = self.reasons.join("\n");
         Err(Error::bad_request(format!(
             "nothing is imported, since {count}{all}"
         )))
@@ -60,7 +60,7 @@ impl Refusals {
 }
 
 /// How definitions call what another one needs.
-fn needed(definition: &Definition) -> impl Iterator<Item = String> {
+fn dependencies(definition: &Definition) -> impl Iterator<Item = String> {
     let user = |name: &str| format!("user '{name}'");
     let exchange = |name: &str, vhost: &str| format!("exchange '{name}' in vhost '{vhost}'");
     let (vhost, others) = match definition {

@@ -3,13 +3,13 @@
 
 use super::read::Definitions;
 use crate::effects::without_effect;
-use crate::{CHUNK, vhosts};
+use crate::{CHUNK_SIZE, vhosts};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::Definition;
 use warren_model::command::User;
 use warren_node::Node;
-use warren_routing::Effect;
+use warren_routing::ImportEffect;
 
 /// Kinds of objects, in the order of a report.
 const KINDS: [&str; 11] = [
@@ -48,75 +48,75 @@ fn kind(definition: &Definition) -> &'static str {
 }
 
 /// Whether it only takes a limit away that a parameter does not name.
-fn is_nothing(definition: &Definition) -> bool {
+fn only_clears_limit(definition: &Definition) -> bool {
     matches!(definition, Definition::VhostLimit { value: None, .. })
 }
 
 /// The report of an import that has not been carried out yet.
-pub(super) async fn of(node: &Node, definitions: &Definitions) -> Value {
+pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> Value {
     let mut counts: BTreeMap<&str, [u64; 3]> = BTreeMap::new();
     let mut changed_vhosts = BTreeSet::new();
-    let told = |object: &str, what: &str| json!({"object": object, "what": what});
+    let entry = |object: &str, note: &str| json!({"object": object, "what": note});
     let dropped = definitions.dropped.iter();
-    let mut idle: Vec<Value> = dropped.map(|(of, what)| told(of, what)).collect();
-    let with_password = definitions.with_password();
+    let mut ineffective: Vec<Value> = dropped.map(|(object, note)| entry(object, note)).collect();
+    let with_password = definitions.users_with_password();
     let mut users = Vec::new();
-    for (number, chunk) in definitions.all.chunks(CHUNK).enumerate() {
+    for (number, chunk) in definitions.all.chunks(CHUNK_SIZE).enumerate() {
         {
             let table = node.metadata().table().read();
-            for (place, definition) in (number * CHUNK..).zip(chunk) {
-                let [given, created, changed] = counts.entry(kind(definition)).or_default();
-                let described = described_vhost(definition);
-                *given += u64::from(described.is_none() && !is_nothing(definition));
-                let mut effect = table.effect(definition);
+            for (index, definition) in (number * CHUNK_SIZE..).zip(chunk) {
+                let [listed, created, changed] = counts.entry(kind(definition)).or_default();
+                let metadata_vhost = vhost_of_metadata(definition);
+                *listed += u64::from(metadata_vhost.is_none() && !only_clears_limit(definition));
+                let mut effect = table.import_effect(definition);
                 if let Definition::User(user) = definition
                     && let Some(before) = table.user(&user.name)
                 {
-                    let parts = changes(before, user, with_password.contains(&place));
+                    let parts = changed_user_fields(before, user, with_password.contains(&index));
                     effect = if parts.is_empty() {
-                        Effect::Nothing
+                        ImportEffect::Unchanged
                     } else {
                         users.push(json!({"name": user.name, "changes": parts}));
-                        Effect::Changes
+                        ImportEffect::Update
                     };
                 }
-                match (effect, described) {
-                    (Effect::Nothing, _) => {}
+                match (effect, metadata_vhost) {
+                    (ImportEffect::Unchanged, _) => {}
                     // One that comes new is counted as such.
-                    (Effect::Creates | Effect::Changes, Some(vhost)) => {
+                    (ImportEffect::Create | ImportEffect::Update, Some(vhost)) => {
                         let is_changed = table.vhost_exists(vhost) && changed_vhosts.insert(vhost);
                         *changed += u64::from(is_changed);
                     }
-                    (Effect::Creates, None) => *created += 1,
-                    (Effect::Changes, None) => *changed += 1,
+                    (ImportEffect::Create, None) => *created += 1,
+                    (ImportEffect::Update, None) => *changed += 1,
                 }
             }
         }
-        let named = |definition: &Definition| {
-            let of = definition.to_string();
+        let ineffective_entries = |definition: &Definition| {
+            let object = definition.to_string();
             let parts = without_effect(definition).into_iter();
-            parts.map(|what| told(&of, &what)).collect::<Vec<_>>()
+            parts.map(|key| entry(&object, &key)).collect::<Vec<_>>()
         };
-        idle.extend(chunk.iter().flat_map(named));
+        ineffective.extend(chunk.iter().flat_map(ineffective_entries));
         tokio::task::yield_now().await;
     }
-    let of = |which: usize| {
-        let count = |kind: &&str| counts.get(*kind).map_or(0, |counts| counts[which]);
+    let counts_by_kind = |column: usize| {
+        let count = |kind: &&str| counts.get(*kind).map_or(0, |counts| counts[column]);
         let fields = KINDS
             .iter()
             .map(|kind| (kind.to_string(), count(kind).into()));
         fields.collect::<Map<_, _>>()
     };
-    let mut report = of(0);
-    report.insert("creates".into(), of(1).into());
-    report.insert("changes".into(), of(2).into());
+    let mut report = counts_by_kind(0);
+    report.insert("creates".into(), counts_by_kind(1).into());
+    report.insert("changes".into(), counts_by_kind(2).into());
     report.insert("changed_users".into(), users.into());
-    report.insert("without_effect".into(), idle.into());
+    report.insert("without_effect".into(), ineffective.into());
     report.into()
 }
 
 /// The virtual host of which a definition says something: that belongs to it.
-fn described_vhost(definition: &Definition) -> Option<&str> {
+fn vhost_of_metadata(definition: &Definition) -> Option<&str> {
     if let Definition::VhostDetails { vhost, .. } = definition {
         Some(vhost)
     } else if let Definition::Parameter { parameter, .. } = definition
@@ -130,7 +130,7 @@ fn described_vhost(definition: &Definition) -> Option<&str> {
 
 /// The fields of a user that change. A password that is given is taken for a new one: it is
 /// compared with none.
-fn changes(before: &User, after: &User, new_password: bool) -> Vec<&'static str> {
+fn changed_user_fields(before: &User, after: &User, new_password: bool) -> Vec<&'static str> {
     let new_password = new_password || before.password_hash != after.password_hash;
     let password = new_password.then_some("password");
     let tags = (before.tags != after.tags).then_some("tags");

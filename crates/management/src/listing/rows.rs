@@ -1,14 +1,14 @@
 //! Rows of lists that may be long, described field by field, so that no list is ever in memory as values.
 //!
-//! Flow: a list's source ([`Rows`]) describes its items to whoever takes their fields ([`Fields`]).
-//! If they are to be sorted, that is [`Keys`] first, which keeps what they are sorted by
-//! ([`Listing::shown`]); then [`Text`] writes the rows that are shown, a page at once and a whole
-//! list while it is sent ([`Listing::written`]). A value that nobody wants is not made.
+//! Flow: a list's source ([`RowSource`]) describes its items to whoever takes their fields ([`FieldSink`]).
+//! If they are to be sorted, that is [`SortKeys`] first, which keeps what they are sorted by
+//! ([`Listing::select_page`]); then [`JsonWriter`] writes the rows that are shown, a page at once and a whole
+//! list while it is sent ([`Listing::respond`]). A value that nobody wants is not made.
 //! Cost: a list takes memory for its items, and a sorted one for the values that it is sorted by.
 //! Sorting takes long, so it is done on a thread that serves nobody.
 
-use super::{Chosen, Listing, compare, field, narrowed};
-use crate::CHUNK;
+use super::{Listing, Selection, compare, field_at_path, select_paths};
+use crate::CHUNK_SIZE;
 use crate::error::Error;
 use axum::body::Body;
 use axum::http::header;
@@ -26,19 +26,19 @@ use tokio::time::Instant;
 /// About what a row takes as text.
 const ROW_BYTES: usize = 384;
 /// A thread that nobody else wants comes back within this.
-const IDLE: Duration = Duration::from_micros(100);
+const IDLE_YIELD_MAX: Duration = Duration::from_micros(100);
 /// How long an answer rests after a piece, at least, while others want the thread: a list of 100,000 queues takes some 200 pieces.
-const STEP_BACK: Duration = Duration::from_millis(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// And how many times as long as it had to wait for the thread, which is longer the more there is to do: whoever asks for all queues again and again
 /// slows a node that has no processor time to spare by a twentieth at most.
-const STEPS_BACK: u32 = 10;
+const BACKOFF_FACTOR: u32 = 10;
 /// No longer than this: a whole list comes within seconds, however busy the node is.
-const STEP_BACK_MAX: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_millis(50);
 
 /// Takes the fields of rows.
-pub(crate) trait Fields {
+pub(crate) trait FieldSink {
     /// Begins the row of an item, by its place among those that are described.
-    fn row(&mut self, item: usize);
+    fn begin_row(&mut self, item: usize);
 
     /// Whether a field is of any use.
     fn wants(&self, name: &str) -> bool;
@@ -57,17 +57,17 @@ pub(crate) trait Fields {
 }
 
 /// The source of a list's rows.
-pub(crate) trait Rows: Send + Sync + 'static {
+pub(crate) trait RowSource: Send + Sync + 'static {
     /// The item that a row is made of.
     type Item: Send + Sync + 'static;
 
-    /// Describes items, [`CHUNK`] at most, without those that are gone by now.
-    fn describe(&self, items: &[Self::Item], fields: &mut impl Fields);
+    /// Describes items, [`CHUNK_SIZE`] at most, without those that are gone by now.
+    fn write_rows(&self, items: &[Self::Item], fields: &mut impl FieldSink);
 }
 
 /// The part of a field that a path (`a.b` stands for the field `b` within `a`) asks for, as a path
 /// within that; an empty one: all of it.
-fn within<'a>(path: &'a str, name: &str) -> Option<&'a str> {
+fn subpath<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     let rest = path.strip_prefix(name)?;
     if rest.is_empty() {
         Some(rest)
@@ -76,88 +76,88 @@ fn within<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     }
 }
 
-fn is_on_one(paths: &[String], name: &str) -> bool {
-    paths.iter().any(|path| within(path, name).is_some())
+fn is_on_any_path(paths: &[String], name: &str) -> bool {
+    paths.iter().any(|path| subpath(path, name).is_some())
 }
 
 /// Rows as JSON, and what stands around them.
 #[derive(Default)]
-pub(crate) struct Text {
+pub(crate) struct JsonWriter {
     /// Paths of the fields that are asked for; none: all of them.
     columns: Vec<String>,
-    text: Vec<u8>,
+    buffer: Vec<u8>,
     /// Rows of the list that is being written.
     rows: usize,
     /// Fields of the row that is being written; none between rows.
     fields: Option<usize>,
 }
 
-impl Text {
+impl JsonWriter {
     /// Rows of the list so far.
-    pub(crate) fn rows(&self) -> usize {
+    pub(crate) fn row_count(&self) -> usize {
         self.rows
     }
 
     /// Writes what stands between lists.
-    pub(crate) fn between(&mut self, text: &str) {
+    pub(crate) fn write_raw(&mut self, text: &str) {
         self.end_row();
         self.rows = 0;
-        self.text.extend_from_slice(text.as_bytes());
+        self.buffer.extend_from_slice(text.as_bytes());
     }
 
     /// The text written since it was last taken.
     pub(crate) fn take(&mut self) -> Vec<u8> {
         self.end_row();
-        std::mem::take(&mut self.text)
+        std::mem::take(&mut self.buffer)
     }
 
     fn end_row(&mut self) {
         if self.fields.take().is_some() {
-            self.text.push(b'}');
+            self.buffer.push(b'}');
         }
     }
 
     fn write(&mut self, name: &str, value: &impl Serialize) {
-        let before = self.text.len();
+        let before = self.buffer.len();
         if self.fields.is_some_and(|fields| fields > 0) {
-            self.text.push(b',');
+            self.buffer.push(b',');
         }
-        self.text.push(b'"');
-        self.text.extend_from_slice(name.as_bytes());
-        self.text.extend_from_slice(b"\":");
-        match serde_json::to_writer(&mut self.text, value) {
+        self.buffer.push(b'"');
+        self.buffer.extend_from_slice(name.as_bytes());
+        self.buffer.extend_from_slice(b"\":");
+        match serde_json::to_writer(&mut self.buffer, value) {
             Ok(()) => self.fields = self.fields.map(|fields| fields + 1),
             // It had keys that are no texts. None of ours has.
-            Err(_) => self.text.truncate(before),
+            Err(_) => self.buffer.truncate(before),
         }
     }
 }
 
-impl Fields for Text {
-    fn row(&mut self, _: usize) {
+impl FieldSink for JsonWriter {
+    fn begin_row(&mut self, _: usize) {
         self.end_row();
         if self.rows > 0 {
-            self.text.push(b',');
+            self.buffer.push(b',');
         }
-        self.text.push(b'{');
+        self.buffer.push(b'{');
         self.rows += 1;
         self.fields = Some(0);
     }
 
     fn wants(&self, name: &str) -> bool {
-        self.columns.is_empty() || is_on_one(&self.columns, name)
+        self.columns.is_empty() || is_on_any_path(&self.columns, name)
     }
 
     fn put<T: Serialize>(&mut self, name: &str, value: impl FnOnce() -> T) {
-        let mut asked = self.columns.iter().filter_map(|path| within(path, name));
-        if self.columns.is_empty() || asked.clone().any(str::is_empty) {
+        let mut requested = self.columns.iter().filter_map(|path| subpath(path, name));
+        if self.columns.is_empty() || requested.clone().any(str::is_empty) {
             self.write(name, &value());
-        } else if let Some(first) = asked.next() {
-            let paths = [first].into_iter().chain(asked);
+        } else if let Some(first) = requested.next() {
+            let paths = [first].into_iter().chain(requested);
             let paths: Vec<Vec<&str>> = paths.map(|path| path.split('.').collect()).collect();
             let value = serde_json::to_value(value()).unwrap_or_default();
             if value.is_object() {
-                let value = narrowed(value, &paths);
+                let value = select_paths(value, &paths);
                 self.write(name, &value);
             }
         }
@@ -165,26 +165,26 @@ impl Fields for Text {
 }
 
 /// The sort keys of rows.
-struct Keys {
+struct SortKeys {
     /// Paths of fields.
     paths: Vec<String>,
     /// So many items were described before those that are being described.
-    before: usize,
+    offset: usize,
     /// The rows' items.
     items: Vec<usize>,
     /// For each row as many as there are paths.
     values: Vec<Value>,
 }
 
-impl Keys {
-    fn of(&self, row: usize) -> &[Value] {
+impl SortKeys {
+    fn keys_of(&self, row: usize) -> &[Value] {
         &self.values[row * self.paths.len()..][..self.paths.len()]
     }
 
     /// The items at these places of the sorted list. Equal ones stay in their order, or are turned round with all others.
-    fn sorted(&self, reverse: bool, places: Range<usize>) -> Vec<usize> {
+    fn sorted(&self, reverse: bool, range: Range<usize>) -> Vec<usize> {
         let order = |a: &usize, b: &usize| {
-            let pairs = self.of(*a).iter().zip(self.of(*b));
+            let pairs = self.keys_of(*a).iter().zip(self.keys_of(*b));
             let by_values = pairs.fold(Ordering::Equal, |order, (a, b)| {
                 order.then_with(|| compare(a, b))
             });
@@ -193,28 +193,28 @@ impl Keys {
         };
         let mut rows: Vec<usize> = (0..self.items.len()).collect();
         // How those before and after are sorted is nobody's business.
-        if places.end < rows.len() {
-            rows.select_nth_unstable_by(places.end, order);
-            rows.truncate(places.end);
+        if range.end < rows.len() {
+            rows.select_nth_unstable_by(range.end, order);
+            rows.truncate(range.end);
         }
-        if places.start < rows.len() {
-            rows.select_nth_unstable_by(places.start, order);
+        if range.start < rows.len() {
+            rows.select_nth_unstable_by(range.start, order);
         }
-        let mut shown = rows.split_off(places.start);
-        shown.sort_unstable_by(order);
-        shown.into_iter().map(|row| self.items[row]).collect()
+        let mut selected = rows.split_off(range.start);
+        selected.sort_unstable_by(order);
+        selected.into_iter().map(|row| self.items[row]).collect()
     }
 }
 
-impl Fields for Keys {
-    fn row(&mut self, item: usize) {
-        self.items.push(self.before + item);
+impl FieldSink for SortKeys {
+    fn begin_row(&mut self, item: usize) {
+        self.items.push(self.offset + item);
         let values = self.values.len() + self.paths.len();
         self.values.resize(values, Value::Null);
     }
 
     fn wants(&self, name: &str) -> bool {
-        is_on_one(&self.paths, name)
+        is_on_any_path(&self.paths, name)
     }
 
     fn put<T: Serialize>(&mut self, name: &str, value: impl FnOnce() -> T) {
@@ -224,9 +224,9 @@ impl Fields for Keys {
         let value = serde_json::to_value(value()).unwrap_or_default();
         let row = self.values.len() - self.paths.len();
         for (path, key) in self.paths.iter().zip(&mut self.values[row..]) {
-            match within(path, name) {
+            match subpath(path, name) {
                 Some("") => key.clone_from(&value),
-                Some(path) => key.clone_from(field(&value, path)),
+                Some(path) => key.clone_from(field_at_path(&value, path)),
                 None => {}
             }
         }
@@ -236,71 +236,76 @@ impl Fields for Keys {
 impl Listing {
     /// The items that are shown, in the listing's order. Items that are gone are left out if it is
     /// sorted.
-    pub(crate) async fn shown<R: Rows>(
+    pub(crate) async fn select_page<R: RowSource>(
         &self,
         rows: &R,
-        mut chosen: Chosen<R::Item>,
-    ) -> Result<Chosen<R::Item>, Error> {
+        mut selection: Selection<R::Item>,
+    ) -> Result<Selection<R::Item>, Error> {
         if self.sort.is_empty() {
             if self.reverse {
-                chosen.items.reverse();
+                selection.items.reverse();
             }
-            return self.page(chosen);
+            return self.paginate(selection);
         }
-        let mut keys = Keys {
+        let mut keys = SortKeys {
             paths: self.sort.clone(),
-            before: 0,
-            items: Vec::with_capacity(chosen.items.len()),
-            values: Vec::with_capacity(chosen.items.len() * self.sort.len()),
+            offset: 0,
+            items: Vec::with_capacity(selection.items.len()),
+            values: Vec::with_capacity(selection.items.len() * self.sort.len()),
         };
-        for chunk in chosen.items.chunks(CHUNK) {
-            rows.describe(chunk, &mut keys);
-            keys.before += chunk.len();
+        for chunk in selection.items.chunks(CHUNK_SIZE) {
+            rows.write_rows(chunk, &mut keys);
+            keys.offset += chunk.len();
             tokio::task::yield_now().await;
         }
-        let (reverse, places) = (self.reverse, self.places(keys.items.len())?);
-        let order = aside(move || keys.sorted(reverse, places)).await;
-        let mut items: Vec<_> = chosen.items.into_iter().map(Some).collect();
-        let shown = order.into_iter().filter_map(|item| items[item].take());
-        Ok(Chosen {
-            items: shown.collect(),
-            ..chosen
+        let (reverse, range) = (self.reverse, self.page_range(keys.items.len())?);
+        let order = run_blocking(move || keys.sorted(reverse, range)).await;
+        let mut items: Vec<_> = selection.items.into_iter().map(Some).collect();
+        let selected = order.into_iter().filter_map(|item| items[item].take());
+        Ok(Selection {
+            items: selected.collect(),
+            ..selection
         })
     }
 
     /// The answer: a page at once, a whole list while it is sent.
-    pub(crate) fn written<R: Rows>(&self, rows: R, shown: Chosen<R::Item>) -> Response {
-        let mut text = Text {
+    pub(crate) fn respond<R: RowSource>(&self, rows: R, selected: Selection<R::Item>) -> Response {
+        let mut text = JsonWriter {
             columns: self.columns.clone(),
-            ..Text::default()
+            ..JsonWriter::default()
         };
         let Some(page) = &self.page else {
-            return streamed(|pieces| async move {
-                text.between("[");
-                pieces.rows(&rows, shown.items, &mut text).await?;
-                text.between("]");
-                pieces.send(&mut text).await
+            return streamed_response(|chunks| async move {
+                text.write_raw("[");
+                chunks.send_rows(&rows, selected.items, &mut text).await?;
+                text.write_raw("]");
+                chunks.send(&mut text).await
             });
         };
-        rows.describe(&shown.items, &mut text);
-        let mut answer = page.numbers(&shown, text.rows()).to_string().into_bytes();
+        rows.write_rows(&selected.items, &mut text);
+        let mut body = page
+            .counts_json(&selected, text.row_count())
+            .to_string()
+            .into_bytes();
         // One more field, within the braces.
-        answer.pop();
-        answer.extend_from_slice(b",\"items\":[");
-        answer.extend(text.take());
-        answer.extend_from_slice(b"]}");
-        json(answer)
+        body.pop();
+        body.extend_from_slice(b",\"items\":[");
+        body.extend(text.take());
+        body.extend_from_slice(b"]}");
+        raw_json_response(body)
     }
 }
 
 /// An answer that is JSON already.
-pub(crate) fn json(text: impl Into<Body>) -> Response {
+pub(crate) fn raw_json_response(text: impl Into<Body>) -> Response {
     let headers = [(header::CONTENT_TYPE, "application/json")];
     (headers, text.into()).into_response()
 }
 
 /// Does what takes long where it holds up nobody.
-pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -310,78 +315,81 @@ pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
 }
 
 /// The client does not listen any more.
-pub(crate) struct Gone;
+pub(crate) struct ClientDisconnected;
 
 /// Where the pieces of an answer go that is written while it is sent.
-pub(crate) struct Pieces(mpsc::Sender<Vec<u8>>);
+pub(crate) struct ChunkSender(mpsc::Sender<Vec<u8>>);
 
-impl Pieces {
+impl ChunkSender {
     /// Sends what is written, once others have had their turn.
-    pub(crate) async fn send(&self, text: &mut Text) -> Result<(), Gone> {
-        let asked = Instant::now();
+    pub(crate) async fn send(&self, text: &mut JsonWriter) -> Result<(), ClientDisconnected> {
+        let yielded_at = Instant::now();
         tokio::task::yield_now().await;
-        let waited = asked.elapsed();
-        if waited > IDLE {
-            let rest = (waited * STEPS_BACK).clamp(STEP_BACK, STEP_BACK_MAX);
-            tokio::time::sleep(rest).await;
+        let waited = yielded_at.elapsed();
+        if waited > IDLE_YIELD_MAX {
+            let pause = (waited * BACKOFF_FACTOR).clamp(BACKOFF_MIN, BACKOFF_MAX);
+            tokio::time::sleep(pause).await;
         }
-        self.0.send(text.take()).await.map_err(|_| Gone)
+        self.0
+            .send(text.take())
+            .await
+            .map_err(|_| ClientDisconnected)
     }
 
     /// Writes and sends rows of all these items.
-    pub(crate) async fn rows<R: Rows>(
+    pub(crate) async fn send_rows<R: RowSource>(
         &self,
         rows: &R,
         items: Vec<R::Item>,
-        text: &mut Text,
-    ) -> Result<(), Gone> {
+        text: &mut JsonWriter,
+    ) -> Result<(), ClientDisconnected> {
         let mut items = items.into_iter();
         loop {
-            let chunk: Vec<_> = items.by_ref().take(CHUNK).collect();
+            let chunk: Vec<_> = items.by_ref().take(CHUNK_SIZE).collect();
             if chunk.is_empty() {
                 return Ok(());
             }
-            text.text.reserve(chunk.len() * ROW_BYTES);
-            rows.describe(&chunk, text);
+            text.buffer.reserve(chunk.len() * ROW_BYTES);
+            rows.write_rows(&chunk, text);
             self.send(text).await?;
         }
     }
 }
 
 /// An answer of JSON that is written while it is sent, so that it takes neither the memory of the whole nor a thread from messages for as long as it takes.
-pub(crate) fn streamed<F>(write: impl FnOnce(Pieces) -> F) -> Response
+pub(crate) fn streamed_response<F>(write: impl FnOnce(ChunkSender) -> F) -> Response
 where
-    F: Future<Output = Result<(), Gone>> + Send + 'static,
+    F: Future<Output = Result<(), ClientDisconnected>> + Send + 'static,
 {
-    let (sender, mut pieces) = mpsc::channel(1);
-    let writing = write(Pieces(sender));
+    let (sender, mut chunks) = mpsc::channel(1);
+    let writing = write(ChunkSender(sender));
     tokio::spawn(async move {
         // Nothing is left to be done for somebody who has gone.
-        let (Ok(()) | Err(Gone)) = writing.await;
+        let (Ok(()) | Err(ClientDisconnected)) = writing.await;
     });
-    let pieces = stream::poll_fn(move |context| {
-        let piece = pieces.poll_recv(context);
-        piece.map(|piece| piece.map(Ok::<_, Infallible>))
+    let chunks = stream::poll_fn(move |context| {
+        let chunk = chunks.poll_recv(context);
+        chunk.map(|chunk| chunk.map(Ok::<_, Infallible>))
     });
-    json(Body::from_stream(pieces))
+    raw_json_response(Body::from_stream(chunks))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::extract::Parameters;
+    use crate::extract::QueryParams;
     use serde_json::json;
 
     /// Rows of values; null is gone by now.
     struct Values;
 
-    impl Rows for Values {
+    impl RowSource for Values {
         type Item = Value;
 
-        fn describe(&self, items: &[Value], fields: &mut impl Fields) {
+        fn write_rows(&self, items: &[Value], fields: &mut impl FieldSink) {
             for (item, value) in items.iter().enumerate() {
                 if !value.is_null() {
-                    fields.row(item);
+                    fields.begin_row(item);
                     fields.put_all(value.clone());
                 }
             }
@@ -389,24 +397,24 @@ mod tests {
     }
 
     fn items(count: usize) -> Vec<Value> {
-        let of = |n: usize| json!({"name": format!("q{n}"), "messages": n * 7 % 5, "stats": {"ack": n % 3, "rates": {"ack": 0.5}}, "state": "running"});
-        (0..count).map(of).collect()
+        let item_at = |n: usize| json!({"name": format!("q{n}"), "messages": n * 7 % 5, "stats": {"ack": n % 3, "rates": {"ack": 0.5}}, "state": "running"});
+        (0..count).map(item_at).collect()
     }
 
-    async fn answered(listing: &Listing, items: Vec<Value>) -> Result<Value, Error> {
-        let mut chosen = Chosen::default();
+    async fn render_listing(listing: &Listing, items: Vec<Value>) -> Result<Value, Error> {
+        let mut selection = Selection::default();
         for item in items {
-            let fits = listing.fits(item["name"].as_str().unwrap_or_default());
-            chosen.add(item, fits);
+            let is_match = listing.matches_name(item["name"].as_str().unwrap_or_default());
+            selection.add(item, is_match);
         }
-        let shown = listing.shown(&Values, chosen).await?;
-        let body = listing.written(Values, shown).into_body();
+        let selected = listing.select_page(&Values, selection).await?;
+        let body = listing.respond(Values, selected).into_body();
         let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap();
         Ok(serde_json::from_slice(&bytes).unwrap())
     }
 
     #[tokio::test]
-    async fn rows_are_listed_as_values_are() {
+    async fn streamed_listing_matches_in_memory_listing() {
         for query in [
             "",
             "columns=name",
@@ -425,34 +433,38 @@ mod tests {
             "page=999&sort=name",
         ] {
             let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-            let listing = Listing::new(&Parameters::of(&pairs.collect::<Vec<_>>())).unwrap();
+            let listing =
+                Listing::new(&QueryParams::from_pairs(&pairs.collect::<Vec<_>>())).unwrap();
             // More than two chunks, and not a whole number of pages.
-            let items = items(2 * CHUNK + 177);
-            let expected = listing.of_rows(items.clone());
-            assert_eq!(answered(&listing, items).await, expected, "{query}");
+            let items = items(2 * CHUNK_SIZE + 177);
+            let expected = listing.apply(items.clone());
+            assert_eq!(render_listing(&listing, items).await, expected, "{query}");
         }
     }
 
     #[tokio::test]
-    async fn what_has_gone_is_left_out() {
+    async fn deleted_items_are_omitted() {
         let mut items = items(9);
         items[4] = Value::Null;
-        let sorted = Listing::new(&Parameters::of(&[("sort", "name"), ("columns", "name")]));
-        let whole = Listing::new(&Parameters::of(&[("columns", "name")]));
+        let sorted = Listing::new(&QueryParams::from_pairs(&[
+            ("sort", "name"),
+            ("columns", "name"),
+        ]));
+        let whole = Listing::new(&QueryParams::from_pairs(&[("columns", "name")]));
         let names = [0, 1, 2, 3, 5, 6, 7, 8].map(|n| json!({"name": format!("q{n}")}));
         for listing in [sorted.unwrap(), whole.unwrap()] {
-            let answer = answered(&listing, items.clone()).await.unwrap();
-            assert_eq!(answer, json!(names));
+            let response = render_listing(&listing, items.clone()).await.unwrap();
+            assert_eq!(response, json!(names));
         }
     }
 
     #[test]
-    fn values_that_nobody_wants_are_not_made() {
-        let mut text = Text {
+    fn unrequested_fields_are_not_computed() {
+        let mut text = JsonWriter {
             columns: vec!["a".into()],
-            ..Text::default()
+            ..JsonWriter::default()
         };
-        text.row(0);
+        text.begin_row(0);
         text.put("a", || 1);
         text.put("ab", || -> u8 { panic!("it is not wanted") });
         assert_eq!(text.take(), b"{\"a\":1}");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use warren_node::{ClassTraffic, LinkStatus, Node};
 
 pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
-    let links = node.operators().links();
+    let links = node.admin().links();
     out.gauge("warren_links", "Links to other nodes", links.len());
     if links.is_empty() {
         return;
@@ -28,10 +28,10 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
             |link| link.age.as_secs_f64(),
         ),
     ];
-    for (name, help, of) in gauges {
+    for (name, help, value_of) in gauges {
         out.family(name, "gauge", help);
         for link in &links {
-            out.sample(name, &[("peer", &link.peer)], of(link));
+            out.sample(name, &[("peer", &link.peer)], value_of(link));
         }
     }
     let counters: [Family<LinkStatus, u64>; 3] = [
@@ -51,17 +51,17 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
             |link| link.lost_packets,
         ),
     ];
-    for (name, help, of) in counters {
+    for (name, help, value_of) in counters {
         out.family(name, "counter", help);
         for link in &links {
-            out.sample(name, &[("peer", &link.peer)], of(link));
+            out.sample(name, &[("peer", &link.peer)], value_of(link));
         }
     }
-    classes(out, &links);
+    write_traffic_classes(out, &links);
 }
 
 /// The traffic of each link by class.
-fn classes(out: &mut Exposition, links: &[LinkStatus]) {
+fn write_traffic_classes(out: &mut Exposition, links: &[LinkStatus]) {
     let families: [Family<ClassTraffic, u64>; 4] = [
         (
             "warren_link_received_frames_total",
@@ -84,7 +84,7 @@ fn classes(out: &mut Exposition, links: &[LinkStatus]) {
             |class| class.sent.bytes,
         ),
     ];
-    for (name, help, of) in families {
+    for (name, help, value_of) in families {
         out.family(name, "counter", help);
         for link in links {
             for traffic in &link.classes {
@@ -92,7 +92,7 @@ fn classes(out: &mut Exposition, links: &[LinkStatus]) {
                     ("peer", link.peer.as_str()),
                     ("class", traffic.class.name()),
                 ];
-                out.sample(name, &labels, of(traffic));
+                out.sample(name, &labels, value_of(traffic));
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use super::Family;
 use crate::exposition::Exposition;
-use crate::listing::aside;
+use crate::listing::run_blocking;
 use std::collections::BTreeMap;
 use std::fs::DirEntry;
 use std::path::Path;
@@ -45,56 +45,58 @@ pub(super) async fn write(out: &mut Exposition, node: &Node) {
     ] {
         out.counter(name, help, value);
     }
-    let Some(folder) = node.config().files.data_dir.clone() else {
+    let Some(directory) = node.config().files.data_dir.clone() else {
         return;
     };
     // Folders that cannot be read now are told at the next scrape.
-    let stored = aside(move || Stored::parts_of(folder.as_ref()).unwrap_or_default()).await;
-    let families: [Family<Stored, u64>; 2] = [
+    let usage =
+        run_blocking(move || DiskUsage::by_subdirectory(directory.as_ref()).unwrap_or_default())
+            .await;
+    let families: [Family<DiskUsage, u64>; 2] = [
         (
             "warren_data_files",
             "Files in the data folder's folders: raft-log has the segments of the Raft logs, and . stands for the state store",
-            |stored| stored.files,
+            |usage| usage.files,
         ),
-        ("warren_data_bytes", "Bytes of those files", |stored| {
-            stored.bytes
+        ("warren_data_bytes", "Bytes of those files", |usage| {
+            usage.bytes
         }),
     ];
-    for (name, help, of) in families {
+    for (name, help, value_of) in families {
         out.family(name, "gauge", help);
-        for (part, stored) in &stored {
-            out.sample(name, &[("folder", part)], of(stored));
+        for (part, usage) in &usage {
+            out.sample(name, &[("folder", part)], value_of(usage));
         }
     }
 }
 
 /// The number and size of files.
 #[derive(Clone, Copy, Default)]
-struct Stored {
+struct DiskUsage {
     files: u64,
     bytes: u64,
 }
 
-impl Stored {
+impl DiskUsage {
     /// The files in a folder (`.`) and in each folder within.
-    fn parts_of(folder: &Path) -> std::io::Result<BTreeMap<String, Self>> {
+    fn by_subdirectory(directory: &Path) -> std::io::Result<BTreeMap<String, Self>> {
         let mut parts = BTreeMap::new();
-        for entry in std::fs::read_dir(folder)? {
+        for entry in std::fs::read_dir(directory)? {
             let entry = entry?;
-            let (part, stored) = if entry.file_type()?.is_dir() {
+            let (part, usage) = if entry.file_type()?.is_dir() {
                 let name = entry.file_name().to_string_lossy().into_owned();
-                (name, Self::within(&entry.path())?)
+                (name, Self::of_directory(&entry.path())?)
             } else {
-                (".".to_owned(), Self::of(&entry))
+                (".".to_owned(), Self::of_file(&entry))
             };
             let sum: &mut Self = parts.entry(part).or_default();
-            sum.add(stored);
+            sum.add(usage);
         }
         Ok(parts)
     }
 
-    fn within(folder: &Path) -> std::io::Result<Self> {
-        let parts = Self::parts_of(folder)?.into_values();
+    fn of_directory(directory: &Path) -> std::io::Result<Self> {
+        let parts = Self::by_subdirectory(directory)?.into_values();
         Ok(parts.fold(Self::default(), |mut sum, part| {
             sum.add(part);
             sum
@@ -102,15 +104,15 @@ impl Stored {
     }
 
     /// Of a file; nothing if it is gone by now.
-    fn of(file: &DirEntry) -> Self {
-        file.metadata().map_or(Self::default(), |known| Self {
+    fn of_file(file: &DirEntry) -> Self {
+        file.metadata().map_or(Self::default(), |metadata| Self {
             files: 1,
-            bytes: known.len(),
+            bytes: metadata.len(),
         })
     }
 
-    fn add(&mut self, more: Self) {
-        self.files += more.files;
-        self.bytes += more.bytes;
+    fn add(&mut self, other: Self) {
+        self.files += other.files;
+        self.bytes += other.bytes;
     }
 }

@@ -7,23 +7,23 @@
 pub(crate) mod operations;
 mod schemas;
 
-use crate::rights::Right;
+use crate::rights::AccessRule;
 use axum::Json;
-use operations::{Answer, OPERATIONS, Operation};
+use operations::{OPERATIONS, Operation, ResponseKind};
 use serde_json::{Map, Value, json};
 
 /// The document at `/api/openapi.json`.
 pub(crate) async fn document() -> Json<Value> {
-    Json(described())
+    Json(build_document())
 }
 
-fn described() -> Value {
+fn build_document() -> Value {
     let mut paths: Map<String, Value> = Map::new();
     for operation in OPERATIONS {
         let entry = paths
             .entry(operation.path)
             .or_insert_with(|| path_item(operation.path));
-        entry[operation.method] = described_operation(operation);
+        entry[operation.method] = operation_json(operation);
     }
     json!({
         "openapi": "3.0.3",
@@ -64,16 +64,16 @@ fn path_item(path: &str) -> Value {
     let names = path
         .split('/')
         .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let described = |name: &str| {
+    let parameter_json = |name: &str| {
         json!({
             "name": name,
             "in": "path",
             "required": true,
-            "schema": schemas::of_name(name),
-            "description": schemas::meaning(name),
+            "schema": schemas::path_parameter_schema(name),
+            "description": schemas::path_parameter_description(name),
         })
     };
-    let parameters: Vec<Value> = names.map(described).collect();
+    let parameters: Vec<Value> = names.map(parameter_json).collect();
     if parameters.is_empty() {
         json!({})
     } else {
@@ -81,54 +81,56 @@ fn path_item(path: &str) -> Value {
     }
 }
 
-fn described_operation(operation: &Operation) -> Value {
-    let mut described = json!({
+fn operation_json(operation: &Operation) -> Value {
+    let mut object = json!({
         "operationId": operation.id(),
-        "summary": operation.what,
-        "description": operation.right.described(),
+        "summary": operation.summary,
+        "description": operation.access_rule.description(),
         "tags": [operation.tag()],
-        "responses": answers(operation),
+        "responses": responses_json(operation),
     });
     let parameters = schemas::query(operation);
     if !parameters.is_empty() {
-        described["parameters"] = parameters.into();
+        object["parameters"] = parameters.into();
     }
     if let Some(body) = operation.body {
-        described["requestBody"] = json!({
+        object["requestBody"] = json!({
             "required": true,
             "content": {"application/json": {"schema": reference(body)}},
         });
     }
-    if operation.right == Right::Everybody {
-        described["security"] = json!([]);
+    if operation.access_rule == AccessRule::Public {
+        object["security"] = json!([]);
     }
-    described
+    object
 }
 
 fn reference(schema: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{schema}")})
 }
 
-fn answers(operation: &Operation) -> Value {
-    let said = |description: &str, schema: Value| json!({"description": description, "content": {"application/json": {"schema": schema}}});
+fn responses_json(operation: &Operation) -> Value {
+    let with_body = |description: &str, schema: Value| json!({"description": description, "content": {"application/json": {"schema": schema}}});
     let empty = |description: &str| json!({"description": description});
-    let mut answers = match operation.answer {
-        Answer::One(schema) => json!({"200": said("What is asked for", reference(schema))}),
-        Answer::Array(schema) => {
-            let list = json!({"type": "array", "items": reference(schema)});
-            json!({"200": said("All of them", list)})
+    let mut responses = match operation.response {
+        ResponseKind::One(schema) => {
+            json!({"200": with_body("What is asked for", reference(schema))})
         }
-        Answer::List(schema) => {
+        ResponseKind::Array(schema) => {
+            let list = json!({"type": "array", "items": reference(schema)});
+            json!({"200": with_body("All of them", list)})
+        }
+        ResponseKind::List(schema) => {
             let list = json!({"type": "array", "items": reference(schema)});
             let page = json!({"allOf": [
                 reference("Page"),
                 {"type": "object", "required": ["items"], "properties": {"items": list}},
             ]});
             let either = json!({"oneOf": [list, page]});
-            json!({"200": said("All of them, or, if a page is asked for, that page", either)})
+            json!({"200": with_body("All of them, or, if a page is asked for, that page", either)})
         }
-        Answer::Put => {
-            let mut answers = json!({
+        ResponseKind::Put => {
+            let mut responses = json!({
                 "201": empty("It is new"),
                 "204": empty("It was there; it is now as asked"),
             });
@@ -138,35 +140,35 @@ fn answers(operation: &Operation) -> Value {
                     "schema": {"type": "string"},
                 }});
                 for status in ["201", "204"] {
-                    answers[status]["headers"] = headers.clone();
+                    responses[status]["headers"] = headers.clone();
                 }
             }
-            answers
+            responses
         }
-        Answer::Done => json!({"204": empty("Done")}),
-        Answer::Bound => json!({"201": {
+        ResponseKind::Done => json!({"204": empty("Done")}),
+        ResponseKind::Bound => json!({"201": {
             "description": "It is bound; Location says where the binding is found",
             "headers": {"Location": {"schema": {"type": "string"}}},
         }}),
-        Answer::Imported => json!({
-            "200": said("What is declared, or would be if it was only tried (report, dry_run)", reference("Imported")),
+        ResponseKind::Imported => json!({
+            "200": with_body("What is declared, or would be if it was only tried (report, dry_run)", reference("Imported")),
             "204": empty("All of it is declared"),
         }),
-        Answer::Check => json!({
-            "200": said("The check has passed", reference("Passed")),
-            "503": said("The check has failed", reference("Failed")),
+        ResponseKind::Check => json!({
+            "200": with_body("The check has passed", reference("Passed")),
+            "503": with_body("The check has failed", reference("Failed")),
         }),
-        Answer::Metrics => json!({"200": {
+        ResponseKind::Metrics => json!({"200": {
             "description": "Prometheus' text form",
             "content": {"text/plain": {"schema": {"type": "string"}}},
         }}),
     };
-    if operation.right != Right::Everybody {
-        answers["401"] = json!({"$ref": "#/components/responses/Refused"});
+    if operation.access_rule != AccessRule::Public {
+        responses["401"] = json!({"$ref": "#/components/responses/Refused"});
     }
     // A check that has failed says so with 503 itself.
-    answers["default"] = json!({"$ref": "#/components/responses/Error"});
-    answers
+    responses["default"] = json!({"$ref": "#/components/responses/Error"});
+    responses
 }
 
 #[cfg(test)]
@@ -175,13 +177,13 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn operations_have_ids_of_their_own() {
+    fn operation_ids_are_unique() {
         let ids: BTreeSet<String> = OPERATIONS.iter().map(Operation::id).collect();
         assert_eq!(ids.len(), OPERATIONS.len());
     }
 
     #[test]
-    fn every_reference_leads_somewhere() {
+    fn references_resolve_and_all_schemas_are_used() {
         fn references<'a>(value: &'a Value, found: &mut BTreeSet<&'a str>) {
             match value {
                 Value::Object(fields) => {
@@ -194,7 +196,7 @@ mod tests {
                 Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
             }
         }
-        let document = described();
+        let document = build_document();
         let mut found = BTreeSet::new();
         references(&document, &mut found);
         assert!(found.len() > 20);
@@ -213,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn every_name_in_a_path_has_a_meaning() {
+    fn every_path_parameter_has_description() {
         for operation in OPERATIONS {
             for parameter in path_item(operation.path)["parameters"]
                 .as_array()

@@ -1,7 +1,7 @@
 //! The operations, one a line: method, path, who may use it, what it does, what it takes, what it
 //! answers.
 
-use crate::rights::Right;
+use crate::rights::AccessRule;
 use axum::http::Method;
 
 /// One method of one path.
@@ -10,16 +10,16 @@ pub(super) struct Operation {
     /// In small letters, as OpenAPI has it.
     pub(super) method: &'static str,
     pub(super) path: &'static str,
-    pub(super) right: Right,
-    pub(super) what: &'static str,
+    pub(super) access_rule: AccessRule,
+    pub(super) summary: &'static str,
     /// The schema of its body, if it takes one.
     pub(super) body: Option<&'static str>,
-    pub(super) answer: Answer,
+    pub(super) response: ResponseKind,
 }
 
 /// The answer on success; schemas by their names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum ResponseKind {
     /// An object.
     One(&'static str),
     /// Objects, all of them.
@@ -62,130 +62,137 @@ impl Operation {
 }
 
 /// The right to a method of one of the router's paths.
-pub(crate) fn right(method: &Method, path: &str) -> Option<Right> {
+pub(crate) fn find_access_rule(method: &Method, path: &str) -> Option<AccessRule> {
     // A name that takes the rest of a path is a name like any other here.
     let path = path.replace("{*", "{");
     let method = match *method {
         Method::HEAD => &Method::GET,
         ref other => other,
     };
-    let found = OPERATIONS
-        .iter()
-        .find(|known| known.path == path && method.as_str().eq_ignore_ascii_case(known.method));
-    found.map(|known| known.right)
+    let found = OPERATIONS.iter().find(|operation| {
+        operation.path == path && method.as_str().eq_ignore_ascii_case(operation.method)
+    });
+    found.map(|operation| operation.access_rule)
 }
 
 /// Whether a GET of one of the router's paths answers with a single object.
-pub(crate) fn shows_one(path: &str) -> bool {
-    let mut of_path = OPERATIONS.iter().filter(|known| known.path == path);
-    of_path.any(|known| known.method == "get" && matches!(known.answer, Answer::One(_)))
+pub(crate) fn returns_single_object(path: &str) -> bool {
+    let mut of_path = OPERATIONS.iter().filter(|operation| operation.path == path);
+    of_path.any(|operation| {
+        operation.method == "get" && matches!(operation.response, ResponseKind::One(_))
+    })
 }
 
-const fn get(path: &'static str, right: Right, what: &'static str, answer: Answer) -> Operation {
+const fn get(
+    path: &'static str,
+    access_rule: AccessRule,
+    summary: &'static str,
+    response: ResponseKind,
+) -> Operation {
     Operation {
         method: "get",
         path,
-        right,
-        what,
+        access_rule,
+        summary,
         body: None,
-        answer,
+        response,
     }
 }
 
 const fn put(
     path: &'static str,
-    right: Right,
-    what: &'static str,
+    access_rule: AccessRule,
+    summary: &'static str,
     body: &'static str,
 ) -> Operation {
     Operation {
         method: "put",
         path,
-        right,
-        what,
+        access_rule,
+        summary,
         body: Some(body),
-        answer: Answer::Put,
+        response: ResponseKind::Put,
     }
 }
 
 const fn post(
     path: &'static str,
-    right: Right,
-    what: &'static str,
+    access_rule: AccessRule,
+    summary: &'static str,
     body: Option<&'static str>,
-    answer: Answer,
+    response: ResponseKind,
 ) -> Operation {
     Operation {
         method: "post",
         path,
-        right,
-        what,
+        access_rule,
+        summary,
         body,
-        answer,
+        response,
     }
 }
 
-const fn delete(path: &'static str, right: Right, what: &'static str) -> Operation {
+const fn delete(path: &'static str, access_rule: AccessRule, summary: &'static str) -> Operation {
     Operation {
         method: "delete",
         path,
-        right,
-        what,
+        access_rule,
+        summary,
         body: None,
-        answer: Answer::Done,
+        response: ResponseKind::Done,
     }
 }
 
 /// Something that is set: there is no telling whether it was before.
 const fn set(
     path: &'static str,
-    right: Right,
-    what: &'static str,
+    access_rule: AccessRule,
+    summary: &'static str,
     body: &'static str,
 ) -> Operation {
     Operation {
         method: "put",
         path,
-        right,
-        what,
+        access_rule,
+        summary,
         body: Some(body),
-        answer: Answer::Done,
+        response: ResponseKind::Done,
     }
 }
 
 /// Something that is put without more words.
-const fn enable(path: &'static str, right: Right, what: &'static str) -> Operation {
+const fn enable(path: &'static str, access_rule: AccessRule, summary: &'static str) -> Operation {
     Operation {
         method: "put",
         path,
-        right,
-        what,
+        access_rule,
+        summary,
         body: None,
-        answer: Answer::Done,
+        response: ResponseKind::Done,
     }
 }
 
-const fn limit(path: &'static str, right: Right, what: &'static str) -> Operation {
-    set(path, right, what, "NewLimit")
+const fn limit(path: &'static str, access_rule: AccessRule, summary: &'static str) -> Operation {
+    set(path, access_rule, summary, "NewLimit")
 }
 
 /// A leadership that is given to another: answered with what is known of the replicas.
-const fn transfer(path: &'static str, right: Right, what: &'static str) -> Operation {
+const fn transfer(path: &'static str, access_rule: AccessRule, summary: &'static str) -> Operation {
     Operation {
         method: "put",
         path,
-        right,
-        what,
+        access_rule,
+        summary,
         body: Some("NewLeader"),
-        answer: Answer::One("Replicas"),
+        response: ResponseKind::One("Replicas"),
     }
 }
 
-use Answer::{Array, Bound, Check, Done, Imported, List, Metrics, One};
-use Right::{
-    Administrator, Everybody, Monitor, OwnOrAdministrator, OwnOrMonitor, Policymaker,
-    PolicymakerInVhost, User, Vhost, VhostOrMonitor,
+use AccessRule::{
+    Administrator, Monitor, Policymaker, PolicymakerInVhost, Public, SelfOrAdministrator,
+    SelfOrMonitor, User, Vhost, VhostOrMonitor,
 };
+use ResponseKind::{Array, Bound, Check, Done, Imported, List, Metrics, One};
 
 #[rustfmt::skip]
 pub(super) const OPERATIONS: &[Operation] = &[
@@ -205,15 +212,15 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get("/api/deprecated-features/used", User, "Deprecated features that are used, of which there are none", Array("Nothing")),
     delete("/api/reset", Administrator, "Forgets statistics, of which none are kept: changes nothing"),
     delete("/api/reset/{node}", Administrator, "The same of one node"),
-    get("/api/version", Everybody, "The release of RabbitMQ that this API is that of", One("Version")),
+    get("/api/version", Public, "The release of RabbitMQ that this API is that of", One("Version")),
     get("/api/whoami", User, "Who has logged in", One("Whoami")),
-    get("/api/auth", Everybody, "How to log in", One("Auth")),
+    get("/api/auth", Public, "How to log in", One("Auth")),
     get("/api/auth/attempts/{node}", Monitor, "How many logins were tried at a node, by protocol", Array("LoginAttempts")),
     delete("/api/auth/attempts/{node}", Administrator, "Lets a node count logins anew"),
     get("/api/auth/attempts/{node}/source", Monitor, "The same by address and user, which is not counted: an empty list", Array("LoginAttempts")),
     delete("/api/auth/attempts/{node}/source", Administrator, "Lets a node count logins anew"),
-    get("/api/openapi.json", Everybody, "This document", One("Document")),
-    get("/api/health", Everybody, "Whether this node serves clients", Check),
+    get("/api/openapi.json", Public, "This document", One("Document")),
+    get("/api/health", Public, "Whether this node serves clients", Check),
     get("/api/health/checks/alarms", User, "Whether publishers are blocked anywhere", Check),
     get("/api/health/checks/local-alarms", User, "Whether publishers are blocked on this node", Check),
     get("/api/health/checks/parked-messages", User, "Fails while a queue has parked messages", Check),
@@ -223,12 +230,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get("/api/health/checks/virtual-hosts", User, "Whether clients can use the virtual hosts on this node", Check),
     get("/api/health/checks/node-is-quorum-critical", User, "Whether the cluster or any queue would lose its majority without this node", Check),
     get("/api/health/checks/node-is-mirror-sync-critical", User, "There are no mirrored queues: always passes", Check),
-    get("/api/health/checks/below-node-connection-limit", Everybody, "There is no such limit: always passes", Check),
-    get("/api/health/checks/ready-to-serve-clients", Everybody, "Whether this node serves clients", Check),
-    get("/api/health/checks/is-in-service", Everybody, "Whether this node serves clients", Check),
+    get("/api/health/checks/below-node-connection-limit", Public, "There is no such limit: always passes", Check),
+    get("/api/health/checks/ready-to-serve-clients", Public, "Whether this node serves clients", Check),
+    get("/api/health/checks/is-in-service", Public, "Whether this node serves clients", Check),
     get("/api/health/checks/metadata-store/initialized", User, "Whether this node is part of a cluster", Check),
     get("/api/health/checks/metadata-store/initialized/with-data", User, "Whether it also has a virtual host and a user", Check),
-    get("/api/health/checks/reached-target-cluster-size", Everybody, "Whether as many nodes are up as the cluster is founded with", Check),
+    get("/api/health/checks/reached-target-cluster-size", Public, "Whether as many nodes are up as the cluster is founded with", Check),
     get("/api/health/checks/quorum-queues-without-elected-leaders/all-vhosts", User, "Whether all quorum queues have leaders", Check),
     get("/api/health/checks/quorum-queues-without-elected-leaders/all-vhosts/pattern/{pattern}", User, "Whether those have whose names fit", Check),
     get("/api/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}", VhostOrMonitor, "Whether those of a virtual host have", Check),
@@ -236,8 +243,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get("/api/healthchecks/node", User, "Whether this node serves clients and has no alarm", Check),
     get("/api/healthchecks/node/{node}", User, "The same of any node", Check),
     get("/api/aliveness-test/{vhost}", Vhost, "Opens a channel, and sends a message through a queue if the user may", One("Passed")),
-    get("/metrics", Everybody, "This node's numbers for Prometheus", Metrics),
-    get("/metrics/per-object", Everybody, "This node's queues one by one, as many as http.metrics_objects_max allows", Metrics),
+    get("/metrics", Public, "This node's numbers for Prometheus", Metrics),
+    get("/metrics/per-object", Public, "This node's queues one by one, as many as http.metrics_objects_max allows", Metrics),
 
     get("/api/all-configuration", Administrator, "All definitions, by their old name", One("Definitions")),
     post("/api/all-configuration", Administrator, "Imports definitions, by their old name", Some("Definitions"), Imported),
@@ -247,16 +254,16 @@ pub(super) const OPERATIONS: &[Operation] = &[
     post("/api/definitions/{vhost}", Administrator, "Imports definitions into a virtual host", Some("Definitions"), Imported),
 
     get("/api/connections", User, "Client connections", List("Connection")),
-    get("/api/connections/{name}", OwnOrMonitor, "A connection", One("Connection")),
-    delete("/api/connections/{name}", OwnOrAdministrator, "Closes a connection; the header X-Reason says why"),
-    get("/api/connections/{name}/channels", OwnOrMonitor, "Channels of a connection", List("Channel")),
-    get("/api/connections/username/{user}", OwnOrMonitor, "Connections of a user", List("Connection")),
-    delete("/api/connections/username/{user}", OwnOrAdministrator, "Closes all connections of a user"),
-    get("/api/users/{user}/connections", OwnOrMonitor, "Connections of a user", List("Connection")),
-    delete("/api/users/{user}/connections", OwnOrAdministrator, "Closes all connections of a user"),
+    get("/api/connections/{name}", SelfOrMonitor, "A connection", One("Connection")),
+    delete("/api/connections/{name}", SelfOrAdministrator, "Closes a connection; the header X-Reason says why"),
+    get("/api/connections/{name}/channels", SelfOrMonitor, "Channels of a connection", List("Channel")),
+    get("/api/connections/username/{user}", SelfOrMonitor, "Connections of a user", List("Connection")),
+    delete("/api/connections/username/{user}", SelfOrAdministrator, "Closes all connections of a user"),
+    get("/api/users/{user}/connections", SelfOrMonitor, "Connections of a user", List("Connection")),
+    delete("/api/users/{user}/connections", SelfOrAdministrator, "Closes all connections of a user"),
     get("/api/vhosts/{vhost}/connections", Vhost, "Connections to a virtual host", List("Connection")),
     get("/api/channels", User, "Channels", List("Channel")),
-    get("/api/channels/{name}", OwnOrMonitor, "A channel", One("Channel")),
+    get("/api/channels/{name}", SelfOrMonitor, "A channel", One("Channel")),
     get("/api/vhosts/{vhost}/channels", Vhost, "Channels in a virtual host", List("Channel")),
     get("/api/consumers", User, "Consumers", List("Consumer")),
     get("/api/consumers/{vhost}", VhostOrMonitor, "Consumers in a virtual host", List("Consumer")),
@@ -284,7 +291,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     post("/api/queues/{vhost}/{queue}/move", Vhost, "Moves ready messages to another queue", Some("NewMove"), One("Moved")),
     post("/api/queues/{vhost}/{queue}/return", Vhost, "Sends dead letters back to the queues that they last died in", Some("NewReturn"), One("Moved")),
     get("/api/queues/{vhost}/{queue}/parked", Vhost, "The first `count` parked messages, each with its reason", Array("Peeked")),
-    Operation { answer: One("Moved"), ..delete("/api/queues/{vhost}/{queue}/parked", Vhost, "Deletes the parked messages") },
+    Operation { response: One("Moved"), ..delete("/api/queues/{vhost}/{queue}/parked", Vhost, "Deletes the parked messages") },
     post("/api/queues/{vhost}/{queue}/parked/return", Vhost, "Makes the parked messages ready again", None, One("Moved")),
     post("/api/queues/{vhost}/{queue}/parked/move", Vhost, "Moves parked messages to another queue", Some("NewMove"), One("Moved")),
     get("/api/queues/quorum/{vhost}/{queue}/status", Vhost, "Where a queue's replicas are and who leads them", One("Replicas")),
@@ -352,7 +359,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     limit("/api/vhost-limits/{vhost}/{name}", Administrator, "Sets a limit of a virtual host"),
     delete("/api/vhost-limits/{vhost}/{name}", Administrator, "Takes a limit of a virtual host away"),
     get("/api/user-limits", Administrator, "Limits of users", List("UserLimits")),
-    get("/api/user-limits/{user}", OwnOrMonitor, "Limits of a user", List("UserLimits")),
+    get("/api/user-limits/{user}", SelfOrMonitor, "Limits of a user", List("UserLimits")),
     limit("/api/user-limits/{user}/{name}", Administrator, "Sets a limit of a user"),
     delete("/api/user-limits/{user}/{name}", Administrator, "Takes a limit of a user away"),
 

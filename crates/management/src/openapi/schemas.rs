@@ -2,11 +2,11 @@
 //!
 //! Answers have more fields than those that are named here; those that are required are always there.
 
-use super::operations::{Answer, Operation};
+use super::operations::{Operation, ResponseKind};
 use serde_json::{Map, Value, json};
 
 /// The meaning of a name in a path.
-pub(super) fn meaning(name: &str) -> &'static str {
+pub(super) fn path_parameter_description(name: &str) -> &'static str {
     match name {
         "vhost" => "A virtual host",
         "user" => "A user",
@@ -29,7 +29,7 @@ pub(super) fn meaning(name: &str) -> &'static str {
 }
 
 /// The schema of a name in a path.
-pub(super) fn of_name(name: &str) -> Value {
+pub(super) fn path_parameter_schema(name: &str) -> Value {
     match name {
         "kind" => json!({"type": "string", "enum": ["q", "e"]}),
         "pattern" => json!({"type": "string", "minLength": 1, "format": "regex"}),
@@ -43,16 +43,16 @@ pub(super) fn of_name(name: &str) -> Value {
 
 /// An operation's query parameters.
 pub(super) fn query(operation: &Operation) -> Vec<Value> {
-    let of = |name: &str, schema: Value, what: &str| json!({"name": name, "in": "query", "schema": schema, "description": what});
-    let flag = |name, what| of(name, json!({"type": "boolean"}), what);
-    let text = |name, what| of(name, json!({"type": "string"}), what);
-    if let Answer::List(_) = operation.answer {
+    let query_param = |name: &str, schema: Value, description: &str| json!({"name": name, "in": "query", "schema": schema, "description": description});
+    let flag = |name, description| query_param(name, json!({"type": "boolean"}), description);
+    let text = |name, description| query_param(name, json!({"type": "string"}), description);
+    if let ResponseKind::List(_) = operation.response {
         let names = LISTING.iter().map(|(name, ..)| name);
         return names
             .map(|name| json!({"$ref": format!("#/components/parameters/{name}")}))
             .collect();
     }
-    if let Answer::One("Moved") = operation.answer {
+    if let ResponseKind::One("Moved") = operation.response {
         return vec![text("from", "Goes on where an answer with `more` ended")];
     }
     match (operation.method, operation.path) {
@@ -71,21 +71,23 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
                 flag("dry_run", "Only try it, and say what would be declared"),
                 flag("report", "Say what is declared"),
                 text("ignore", "Kinds to pass over, divided by commas"),
-                flag("force", LOCKS_OUT),
+                flag("force", FORCE_USERS_DESCRIPTION),
             ]
         }
         ("put" | "delete", "/api/users/{user}") | ("post", "/api/users/bulk-delete") => {
-            vec![flag("force", LOCKS_OUT)]
+            vec![flag("force", FORCE_USERS_DESCRIPTION)]
         }
         ("get", "/api/cluster") => vec![flag(
             "health",
             "With the health of each member that answers",
         )],
         ("get", "/api/log") => {
-            let whole = |name, what| of(name, json!({"type": "integer", "minimum": 0}), what);
+            let integer = |name, description| {
+                query_param(name, json!({"type": "integer", "minimum": 0}), description)
+            };
             vec![
-                whole("since", "The number of the first line"),
-                whole("limit", "How many lines; 100 by default, 1000 at most"),
+                integer("since", "The number of the first line"),
+                integer("limit", "How many lines; 100 by default, 1000 at most"),
             ]
         }
         ("post", "/api/cluster/forget/{node}") => vec![flag(
@@ -99,11 +101,15 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
         )],
         ("post", "/api/session") => {
             let seconds = json!({"type": "integer", "minimum": 1, "maximum": 28_800});
-            vec![of("seconds", seconds, "Its lifetime; 8 hours by default")]
+            vec![query_param(
+                "seconds",
+                seconds,
+                "Its lifetime; 8 hours by default",
+            )]
         }
         ("get", "/api/session/permissions/{vhost}") => {
             let names = json!({"type": "array", "items": {"type": "string"}, "maxItems": 100});
-            vec![of("name", names, "Names of queues and exchanges")]
+            vec![query_param("name", names, "Names of queues and exchanges")]
         }
         ("get", "/api/history") => vec![
             text("vhost", "Only this virtual host"),
@@ -114,7 +120,7 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
             text("name", "The policy's name"),
             text("pattern", "Its regular expression"),
             text("apply-to", "The kind of objects that it is for"),
-            of("priority", json!({"type": "integer"}), "Its priority"),
+            query_param("priority", json!({"type": "integer"}), "Its priority"),
             flag("operator", "Whether it is an operator policy"),
         ],
         ("get", "/api/routing/explain") => {
@@ -124,14 +130,15 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
                 text("exchange", "The exchange; the default exchange by default"),
                 text("routing_key", "The routing key"),
                 text("key", "The same, if routing_key is not given"),
-                of("header", headers, "NAME=VALUE, any number of times"),
+                query_param("header", headers, "NAME=VALUE, any number of times"),
                 text(
                     "user",
                     "Whose publish it is: what its permissions refuse is told, and the queues that they leave out",
                 ),
             ]
         }
-        ("get", _) if matches!(operation.answer, Answer::One(name) if may_lack_fields(name)) => {
+        ("get", _) if matches!(operation.response, ResponseKind::One(name) if has_no_required_fields(name)) =>
+        {
             vec![text(
                 "columns",
                 "Fields to answer, divided by commas; a.b is b within a",
@@ -142,7 +149,7 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
 }
 
 /// The meaning of `force` where users change.
-const LOCKS_OUT: &str = "Also if no administrator is left who can log in";
+const FORCE_USERS_DESCRIPTION: &str = "Also if no administrator is left who can log in";
 
 /// Parameters of lists: name, type, meaning.
 const LISTING: [(&str, &str, &str); 7] = [
@@ -168,20 +175,21 @@ const LISTING: [(&str, &str, &str); 7] = [
 ];
 
 pub(super) fn listing_parameters() -> Value {
-    let described = LISTING.iter().map(|(name, kind, what)| {
+    let entries = LISTING.iter().map(|(name, kind, description)| {
         let schema = match *name {
             "page" => json!({"type": kind, "minimum": 1}),
             "page_size" => json!({"type": kind, "minimum": 1, "maximum": 500}),
             _ => json!({"type": kind}),
         };
-        let parameter = json!({"name": name, "in": "query", "schema": schema, "description": what});
+        let parameter =
+            json!({"name": name, "in": "query", "schema": schema, "description": description});
         ((*name).to_owned(), parameter)
     });
-    Value::Object(described.collect())
+    Value::Object(entries.collect())
 }
 
 pub(super) fn responses() -> Value {
-    let error = |what: &str| json!({"description": what, "content": {"application/json": {"schema": super::reference("Error")}}});
+    let error = |description: &str| json!({"description": description, "content": {"application/json": {"schema": super::reference("Error")}}});
     json!({
         "Refused": error("Not logged in, or not allowed to"),
         "Error": error("Refused (400, 405, 413), not there (404), or not possible now (408, 503)"),
@@ -220,12 +228,12 @@ fn row(fields: &str) -> Value {
 }
 
 pub(super) fn all() -> Value {
-    let mut schemas = answered();
-    schemas.extend(sent());
+    let mut schemas = response_schemas();
+    schemas.extend(request_schemas());
     Value::Object(schemas)
 }
 
-fn answered() -> Map<String, Value> {
+fn response_schemas() -> Map<String, Value> {
     let objects = [
         ("Error", "error:s reason:s"),
         ("Passed", "status:s"),
@@ -359,13 +367,13 @@ fn answered() -> Map<String, Value> {
     schemas
 }
 
-fn sent() -> Map<String, Value> {
+fn request_schemas() -> Map<String, Value> {
     let text = || json!({"type": "string"});
     let flag =
         || json!({"oneOf": [{"type": "boolean"}, {"type": "string", "enum": ["true", "false"]}]});
     let any = || json!({"type": "object"});
     let one_of = |texts: &[&str]| json!({"type": "string", "enum": texts});
-    let whole = || json!({"type": "integer", "format": "int64"});
+    let integer = || json!({"type": "integer", "format": "int64"});
     let pattern = || json!({"type": "string", "format": "regex"});
     let list = || json!({"type": "array", "items": {"type": "object"}});
     let tags =
@@ -477,7 +485,7 @@ fn sent() -> Map<String, Value> {
             schema(
                 &["pattern", "definition"],
                 json!({
-                    "pattern": pattern(), "definition": any(), "priority": whole(),
+                    "pattern": pattern(), "definition": any(), "priority": integer(),
                     "apply-to": one_of(&["all", "exchanges", "queues", "classic_queues", "quorum_queues", "streams"]),
                 }),
             ),
@@ -500,7 +508,7 @@ fn sent() -> Map<String, Value> {
         ),
         ("NewWatermarks", {
             let amount = json!({"oneOf": [
-                schema(&["bytes"], json!({"bytes": whole()})),
+                schema(&["bytes"], json!({"bytes": integer()})),
                 schema(&["of_memory"], json!({"of_memory": {"type": "number"}})),
             ]});
             schema(&[], json!({"memory": amount, "disk_free": amount}))
@@ -509,7 +517,7 @@ fn sent() -> Map<String, Value> {
         ("NewName", schema(&["name"], json!({"name": text()}))),
         ("NewAction", schema(&["action"], json!({"action": text()}))),
         ("NewParameter", schema(&["value"], json!({"value": {}}))),
-        ("NewLimit", schema(&["value"], json!({"value": whole()}))),
+        ("NewLimit", schema(&["value"], json!({"value": integer()}))),
         (
             "Definitions",
             schema(
@@ -529,8 +537,8 @@ fn sent() -> Map<String, Value> {
 }
 
 /// Whether an answer still fits its schema when `columns` has left fields out.
-fn may_lack_fields(schema: &str) -> bool {
-    answered()
+fn has_no_required_fields(schema: &str) -> bool {
+    response_schemas()
         .get(schema)
         .is_some_and(|schema| schema.get("required").is_none())
 }

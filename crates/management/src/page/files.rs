@@ -2,7 +2,7 @@
 //! cluster, and need no login.
 
 use crate::error::Error;
-use crate::extract::Names;
+use crate::extract::PathParams;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -74,7 +74,7 @@ const FILES: &[(&str, &str)] = embedded![
 ];
 
 /// One tag for all files, so that a browser notices any upgrade.
-static TAG: LazyLock<String> = LazyLock::new(|| {
+static ETAG: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     FILES.hash(&mut hasher);
     format!("\"{:x}\"", hasher.finish())
@@ -82,12 +82,15 @@ static TAG: LazyLock<String> = LazyLock::new(|| {
 
 /// `GET /`.
 pub(crate) async fn index(headers: HeaderMap) -> Result<Response, Error> {
-    file(Names("index.html".to_owned()), headers).await
+    file(PathParams("index.html".to_owned()), headers).await
 }
 
 /// `GET /web/{*file}`.
-pub(crate) async fn file(Names(name): Names<String>, asked: HeaderMap) -> Result<Response, Error> {
-    let found = FILES.iter().find(|(known, _)| *known == name);
+pub(crate) async fn file(
+    PathParams(name): PathParams<String>,
+    request_headers: HeaderMap,
+) -> Result<Response, Error> {
+    let found = FILES.iter().find(|(candidate, _)| *candidate == name);
     let (_, text) = found.ok_or_else(|| Error::not_found("Not Found"))?;
     let kind = match name.rsplit('.').next() {
         Some("js") => "text/javascript; charset=utf-8",
@@ -101,10 +104,10 @@ pub(crate) async fn file(Names(name): Names<String>, asked: HeaderMap) -> Result
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-cache"),
-        (header::ETAG, TAG.as_str()),
+        (header::ETAG, ETAG.as_str()),
     ];
-    let known = asked.get(header::IF_NONE_MATCH);
-    if known.is_some_and(|tag| tag == TAG.as_str()) {
+    let cached_tag = request_headers.get(header::IF_NONE_MATCH);
+    if cached_tag.is_some_and(|tag| tag == ETAG.as_str()) {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
     Ok((headers, *text).into_response())

@@ -2,63 +2,67 @@
 
 use crate::access::Access;
 use crate::error::Error;
-use crate::extract::Parameters;
-use crate::{Shared, queues};
+use crate::extract::QueryParams;
+use crate::{NodeState, queues};
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
 use warren_model::QueueId;
-use warren_node::{Figures, Sample};
+use warren_node::{HistorySample, QueueMetrics};
 use warren_routing::Table;
 
 /// Queues that are named as the busiest.
-const NAMED_MAX: usize = 8;
+const BUSIEST_QUEUES_MAX: usize = 8;
 
 /// The queues that are summed up.
-enum Scope {
+enum HistoryScope {
     Cluster,
     Vhosts(Vec<String>),
     Queue(QueueId),
 }
 
-impl Scope {
-    fn asked(table: &Table, access: &Access, parameters: &Parameters) -> Result<Self, Error> {
+impl HistoryScope {
+    fn from_query(table: &Table, access: &Access, parameters: &QueryParams) -> Result<Self, Error> {
         let vhost = parameters.get("vhost");
         if let Some(vhost) = vhost {
-            access.enter(table, vhost)?;
+            access.require_vhost_access(table, vhost)?;
         }
         match (vhost, parameters.get("queue")) {
             (Some(vhost), Some(name)) => match table.queue(vhost, name) {
                 Some(queue) => Ok(Self::Queue(queue.id)),
-                None => Err(queues::none(vhost, name)),
+                None => Err(queues::queue_not_found(vhost, name)),
             },
             (None, Some(_)) => Err(Error::bad_request("a queue needs its vhost")),
             (None, None) if access.is_monitor() => Ok(Self::Cluster),
-            (_, None) => Ok(Self::Vhosts(access.vhosts(table, vhost))),
+            (_, None) => Ok(Self::Vhosts(access.listed_vhosts(table, vhost))),
         }
     }
 
-    fn figures(&self, sample: &Sample) -> Option<Figures> {
+    fn figures(&self, sample: &HistorySample) -> Option<QueueMetrics> {
         match self {
             // A gap is truer than a dip that never was.
             _ if sample.partial => None,
             Self::Cluster => Some(sample.all),
             Self::Queue(id) => sample.queues.get(&id.0),
-            Self::Vhosts(names) => names.iter().try_fold(Figures::default(), |mut sum, name| {
-                sum += sample.vhosts.get(name)?;
-                Some(sum)
-            }),
+            Self::Vhosts(names) => {
+                names
+                    .iter()
+                    .try_fold(QueueMetrics::default(), |mut sum, name| {
+                        sum += sample.vhosts.get(name)?;
+                        Some(sum)
+                    })
+            }
         }
     }
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: Parameters,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    let scope = Scope::asked(&node.metadata().table().read(), &access, &parameters)?;
-    let history = node.operators().history();
+    let scope = HistoryScope::from_query(&node.metadata().table().read(), &access, &parameters)?;
+    let history = node.admin().history();
     let samples = history.iter().filter_map(|sample| {
         let figures = scope.figures(sample)?;
         Some(json!({
@@ -70,33 +74,37 @@ pub(crate) async fn get(
             "unacked": figures.unacked,
         }))
     });
-    let mut answer = json!({"samples": samples.collect::<Vec<_>>(), "busiest": [], "loads": {}});
+    let mut response = json!({"samples": samples.collect::<Vec<_>>(), "busiest": [], "loads": {}});
     if let Some(last) = history.last() {
         let table = node.metadata().table().read();
-        let only = parameters.get("vhost");
-        let shown = |vhost: &str| access.enters(&table, vhost) && only.is_none_or(|o| o == vhost);
-        answer["busiest"] = busiest(&table, last, shown);
+        let vhost_filter = parameters.get("vhost");
+        let is_visible = |vhost: &str| {
+            access.can_access_vhost(&table, vhost) && vhost_filter.is_none_or(|o| o == vhost)
+        };
+        response["busiest"] = busiest(&table, last, is_visible);
         if access.is_monitor() {
-            answer["loads"] = loads(&table, last).into();
+            response["loads"] = loads(&table, last).into();
         }
     }
-    Ok(Json(answer))
+    Ok(Json(response))
 }
 
-fn busiest(table: &Table, sample: &Sample, shown: impl Fn(&str) -> bool) -> Value {
+fn busiest(table: &Table, sample: &HistorySample, is_visible: impl Fn(&str) -> bool) -> Value {
     let mut all: Vec<_> = sample.queues.kept.iter().collect();
     all.sort_by(|a, b| b.1.weight().total_cmp(&a.1.weight()));
     let rows = all.into_iter().filter_map(|(id, figures)| {
-        let queue = table.queue_by_id(QueueId(*id)).filter(|q| shown(q.vhost))?;
+        let queue = table
+            .queue_by_id(QueueId(*id))
+            .filter(|q| is_visible(q.vhost))?;
         let mut row = json!(figures);
         row["vhost"] = queue.vhost.into();
         row["name"] = queue.name.into();
         Some(row)
     });
-    rows.take(NAMED_MAX).collect()
+    rows.take(BUSIEST_QUEUES_MAX).collect()
 }
 
-fn loads(table: &Table, sample: &Sample) -> Map<String, Value> {
+fn loads(table: &Table, sample: &HistorySample) -> Map<String, Value> {
     let loads = sample.loads.iter();
     let named = loads.filter_map(|(id, load)| Some((table.node(*id)?.name.clone(), json!(load))));
     named.collect()

@@ -5,10 +5,10 @@
 //! table.
 
 use crate::error::Error;
-use crate::extract::{Body, Names, Parameters};
-use crate::listing::aside;
-use crate::policies::{self, Kind, Origin};
-use crate::{Shared, queues};
+use crate::extract::{JsonBody, PathParams, QueryParams};
+use crate::listing::run_blocking;
+use crate::policies::{self, PolicyKind, PolicySource};
+use crate::{NodeState, queues};
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Map, Value, json};
@@ -18,40 +18,40 @@ use warren_model::command::{ApplyTo, Policy};
 use warren_routing::Pattern;
 
 /// Matches that are named; the others are counted.
-const NAMED_MAX: usize = 50;
+const LISTED_MATCHES_MAX: usize = 50;
 /// The search ends after this time, and says so.
-const SEARCH_MAX: Duration = Duration::from_secs(2);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const EXCHANGE: &str = "exchange";
 
 /// A name, with the type of a queue or [`EXCHANGE`].
-type Object = (String, &'static str);
+type PolicyTarget = (String, &'static str);
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    let draft = draft(&vhost, &parameters)?;
-    let (mut objects, mut stronger): (Vec<Object>, Vec<Policy>) = {
+    let candidate = policy_from_query(&vhost, &parameters)?;
+    let (mut objects, mut higher_ranked): (Vec<PolicyTarget>, Vec<Policy>) = {
         let table = node.metadata().table().read();
         let exchanges = table.exchanges_after(&vhost, "");
-        let others = table.policies(&vhost, draft.operator);
-        let stronger =
-            others.filter(|other| other.name != draft.name && rank(other) < rank(&draft));
+        let others = table.policies(&vhost, candidate.operator);
+        let higher_ranked =
+            others.filter(|other| other.name != candidate.name && rank(other) < rank(&candidate));
         (
             exchanges.map(|e| (e.name.to_owned(), EXCHANGE)).collect(),
-            stronger.cloned().collect(),
+            higher_ranked.cloned().collect(),
         )
     };
-    stronger.sort_by(|a, b| rank(a).cmp(&rank(b)));
+    higher_ranked.sort_by(|a, b| rank(a).cmp(&rank(b)));
     queues::for_each(&node, &vhost, |q| objects.push((q.name.to_owned(), q.kind))).await;
     Ok(Json(
-        aside(move || search(&draft, &stronger, &objects)).await,
+        run_blocking(move || search(&candidate, &higher_ranked, &objects)).await,
     ))
 }
 
 /// The policy that the parameters describe, read as if it were saved.
-fn draft(vhost: &str, parameters: &Parameters) -> Result<Policy, Error> {
+fn policy_from_query(vhost: &str, parameters: &QueryParams) -> Result<Policy, Error> {
     let text = |name| parameters.get(name).unwrap_or_default();
     let priority = parameters.get("priority").map_or(Ok(0), str::parse::<i64>);
     let priority = priority.map_err(|_| Error::bad_request("priority must be a whole number"))?;
@@ -63,12 +63,12 @@ fn draft(vhost: &str, parameters: &Parameters) -> Result<Policy, Error> {
         ("definition".to_owned(), json!({"max-length": 0})),
     ]);
     let kind = if parameters.is_true("operator") {
-        Kind::Operator
+        PolicyKind::Operator
     } else {
-        Kind::Policy
+        PolicyKind::Policy
     };
     let (vhost, name) = (vhost.to_owned(), text("name").to_owned());
-    policies::read(kind, Origin::Request, vhost, name, &Body(body))
+    policies::parse_policy(kind, PolicySource::Request, vhost, name, &JsonBody(body))
 }
 
 /// The least of the matching policies applies.
@@ -76,10 +76,10 @@ fn rank(policy: &Policy) -> (Reverse<i64>, &str) {
     (Reverse(policy.priority), &policy.name)
 }
 
-fn matcher(policy: &Policy) -> impl Fn(&Object) -> bool {
+fn matcher(policy: &Policy) -> impl Fn(&PolicyTarget) -> bool {
     let pattern = Pattern::new(&policy.pattern).ok();
     move |(name, kind)| {
-        let is_meant = match policy.apply_to {
+        let applies_to_kind = match policy.apply_to {
             ApplyTo::All => true,
             ApplyTo::Exchanges => *kind == EXCHANGE,
             ApplyTo::Queues => *kind != EXCHANGE,
@@ -87,28 +87,31 @@ fn matcher(policy: &Policy) -> impl Fn(&Object) -> bool {
             ApplyTo::QuorumQueues => *kind == "quorum",
             ApplyTo::Streams => *kind == "stream",
         };
-        is_meant && pattern.as_ref().is_some_and(|p| p.is_match(name))
+        applies_to_kind && pattern.as_ref().is_some_and(|p| p.is_match(name))
     }
 }
 
-fn search(draft: &Policy, stronger: &[Policy], objects: &[Object]) -> Value {
-    let until = Instant::now() + SEARCH_MAX;
-    let matches = matcher(draft);
-    let stronger: Vec<_> = stronger.iter().map(|p| (&p.name, matcher(p))).collect();
-    let (mut seen, mut matched, mut outranked, mut named) = (0, 0, 0, Vec::new());
-    for object in objects.iter().take_while(|_| Instant::now() < until) {
-        seen += 1;
+fn search(candidate: &Policy, higher_ranked: &[Policy], objects: &[PolicyTarget]) -> Value {
+    let deadline = Instant::now() + SEARCH_TIMEOUT;
+    let matches = matcher(candidate);
+    let higher_ranked: Vec<_> = higher_ranked
+        .iter()
+        .map(|p| (&p.name, matcher(p)))
+        .collect();
+    let (mut visited, mut matched, mut outranked, mut listed) = (0, 0, 0, Vec::new());
+    for object in objects.iter().take_while(|_| Instant::now() < deadline) {
+        visited += 1;
         if !matches(object) {
             continue;
         }
-        let winner = stronger.iter().find(|(_, matches)| matches(object));
+        let winner = higher_ranked.iter().find(|(_, matches)| matches(object));
         matched += 1;
         outranked += usize::from(winner.is_some());
-        if named.len() < NAMED_MAX {
+        if listed.len() < LISTED_MATCHES_MAX {
             let winner = winner.map(|(name, _)| name);
-            named.push(json!({"name": object.0, "kind": object.1, "outranked_by": winner}));
+            listed.push(json!({"name": object.0, "kind": object.1, "outranked_by": winner}));
         }
     }
-    let complete = seen == objects.len();
-    json!({"matched": matched, "outranked": outranked, "complete": complete, "items": named})
+    let complete = visited == objects.len();
+    json!({"matched": matched, "outranked": outranked, "complete": complete, "items": listed})
 }

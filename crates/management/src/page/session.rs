@@ -3,11 +3,11 @@
 //! A token travels as `Authorization: Bearer`, not as a cookie. Browsers send cookies to every port
 //! of a host and with requests that other sites cause.
 
-use crate::access::{Access, Login};
+use crate::access::{Access, HttpLogin};
 use crate::error::Error;
-use crate::extract::{Names, Parameters};
-use crate::listing::aside;
-use crate::{PEERS_DEADLINE, Shared, check_name};
+use crate::extract::{PathParams, QueryParams};
+use crate::listing::run_blocking;
+use crate::{NodeState, PEER_TIMEOUT, check_name};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
@@ -24,7 +24,7 @@ const LIFETIME_SECONDS_MAX: u64 = 8 * 60 * 60;
 const NAMES_MAX: usize = 100;
 
 /// The ticket that a request shows, if any.
-pub(crate) fn ticket(headers: &HeaderMap) -> Option<Ticket> {
+pub(crate) fn bearer_ticket(headers: &HeaderMap) -> Option<Ticket> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;
     Ticket::parse(token.trim()).filter(|_| scheme.eq_ignore_ascii_case("bearer"))
@@ -33,35 +33,36 @@ pub(crate) fn ticket(headers: &HeaderMap) -> Option<Ticket> {
 impl From<TicketError> for Error {
     fn from(error: TicketError) -> Self {
         match error {
-            TicketError::Ended => Self::not_authorised(error.to_string()),
-            TicketError::IssuerSilent => Self::unavailable(error.to_string()),
+            TicketError::Expired => Self::not_authorised(error.to_string()),
+            TicketError::IssuerUnresponsive => Self::unavailable(error.to_string()),
         }
     }
 }
 
 /// Keeps the browser's own password dialog away from scripts' requests: it would remember the
 /// password for good.
-pub(crate) async fn without_dialog(request: Request, next: Next) -> Response {
+pub(crate) async fn suppress_login_dialog(request: Request, next: Next) -> Response {
     let is_scripted = request.headers().contains_key("x-requested-with");
     let mut response = next.run(request).await;
-    if is_scripted && let Some(asked) = response.headers_mut().get_mut(header::WWW_AUTHENTICATE) {
-        *asked = HeaderValue::from_static("Bearer realm=\"Warren Management\"");
+    if is_scripted && let Some(challenge) = response.headers_mut().get_mut(header::WWW_AUTHENTICATE)
+    {
+        *challenge = HeaderValue::from_static("Bearer realm=\"Warren Management\"");
     }
     response
 }
 
 /// `POST /api/session?seconds=N`: a token for the password.
-pub(crate) async fn begin(
-    State(node): Shared,
-    Extension(login): Extension<Login>,
-    parameters: Parameters,
+pub(crate) async fn create(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    parameters: QueryParams,
     headers: HeaderMap,
 ) -> Result<impl IntoResponse, Error> {
-    if ticket(&headers).is_some() {
+    if bearer_ticket(&headers).is_some() {
         return Err(Error::not_authorised("a new login takes the password"));
     }
-    let given = parameters.get("seconds");
-    let seconds = given
+    let requested = parameters.get("seconds");
+    let seconds = requested
         .map_or(Some(LIFETIME_SECONDS_MAX), |text| text.parse().ok())
         .filter(|seconds| (1..=LIFETIME_SECONDS_MAX).contains(seconds))
         .ok_or_else(|| {
@@ -71,25 +72,31 @@ pub(crate) async fn begin(
         .access()
         .issue_ticket(&login.user, &login.password, Duration::from_secs(seconds))
         .map_err(|error| Error::unavailable(format!("no token can be drawn: {error}")))?;
-    let answer = json!({"token": ticket.text(), "seconds": seconds});
-    Ok(([(header::CACHE_CONTROL, "no-store")], Json(answer)))
+    let body = json!({"token": ticket.encode(), "seconds": seconds});
+    Ok(([(header::CACHE_CONTROL, "no-store")], Json(body)))
 }
 
 /// `DELETE /api/session`.
-pub(crate) async fn end(State(node): Shared, headers: HeaderMap) -> Result<StatusCode, Error> {
-    let ticket = ticket(&headers)
+pub(crate) async fn revoke(
+    State(node): NodeState,
+    headers: HeaderMap,
+) -> Result<StatusCode, Error> {
+    let ticket = bearer_ticket(&headers)
         .ok_or_else(|| Error::bad_request("only a login with a token can be ended"))?;
-    node.access().revoke_ticket(&ticket, PEERS_DEADLINE).await?;
+    node.access().revoke_ticket(&ticket, PEER_TIMEOUT).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// `GET /api/session`: the user, and the virtual hosts that it may enter.
-pub(crate) async fn get(State(node): Shared, Extension(access): Extension<Access>) -> Json<Value> {
+pub(crate) async fn get(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+) -> Json<Value> {
     let cluster_name = node.cluster_name();
     let table = node.metadata().table().read();
-    let vhosts = access.vhosts(&table, None).into_iter().map(|vhost| {
+    let vhosts = access.listed_vhosts(&table, None).into_iter().map(|vhost| {
         let permission = table.permission(&access.name, &vhost);
-        let declares = permission.is_some_and(|given| !matches!(&*given.configure, "" | "^$"));
+        let declares = permission.is_some_and(|granted| !matches!(&*granted.configure, "" | "^$"));
         json!({"name": vhost, "declares": declares})
     });
     Json(json!({
@@ -104,10 +111,10 @@ pub(crate) async fn get(State(node): Shared, Extension(access): Extension<Access
 /// `GET /api/session/permissions/{vhost}?name=A&name=B`: of these names, those that the user may
 /// configure, write and read. A browser's regular expressions are not the server's.
 pub(crate) async fn permissions(
-    State(node): Shared,
+    State(node): NodeState,
     Extension(access): Extension<Access>,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let names: Vec<String> = parameters.all("name").map(str::to_owned).collect();
     if names.len() > NAMES_MAX {
@@ -117,16 +124,17 @@ pub(crate) async fn permissions(
     names.iter().try_for_each(|name| check_name("name", name))?;
     let patterns = {
         let table = node.metadata().table().read();
-        let given = table.permission(&access.name, &vhost);
-        given.map(|given| [&given.configure, &given.write, &given.read].map(String::clone))
+        let granted = table.permission(&access.name, &vhost);
+        granted
+            .map(|granted| [&granted.configure, &granted.write, &granted.read].map(String::clone))
     };
     let allowed = move |text: String| {
         // The empty pattern allows nothing.
         let pattern = Pattern::new(&text).ok().filter(|_| !text.is_empty());
-        let fits = |name: &&String| pattern.as_ref().is_some_and(|p| p.is_match(name));
-        names.iter().filter(fits).cloned().collect::<Vec<_>>()
+        let is_allowed = |name: &&String| pattern.as_ref().is_some_and(|p| p.is_match(name));
+        names.iter().filter(is_allowed).cloned().collect::<Vec<_>>()
     };
-    let [configure, write, read] = aside(|| patterns.unwrap_or_default().map(allowed)).await;
+    let [configure, write, read] = run_blocking(|| patterns.unwrap_or_default().map(allowed)).await;
     Ok(Json(
         json!({"configure": configure, "write": write, "read": read}),
     ))

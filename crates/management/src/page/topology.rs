@@ -1,9 +1,9 @@
 //! `GET /api/topology/{vhost}?name=PART`: exchanges with the ends that they are bound to, cut to
 //! the size of a picture. The busiest are kept, and the others counted.
 
-use crate::extract::{Names, Parameters};
-use crate::listing::aside;
-use crate::{CHUNK, NAME_BYTES_MAX, PEERS_DEADLINE, Shared, arguments, bindings};
+use crate::extract::{PathParams, QueryParams};
+use crate::listing::run_blocking;
+use crate::{CHUNK_SIZE, NAME_BYTES_MAX, NodeState, PEER_TIMEOUT, arguments, bindings};
 use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_node::{MessageStats, Node, QueueCounts};
-use warren_routing::{BindingCopy, DELAYED, DELAYED_TYPE, ExchangeView, Table, Wanted};
+use warren_routing::{BindingCopy, BindingFilter, DELAYED, DELAYED_TYPE, ExchangeView, Table};
 
 const EXCHANGES_MAX: usize = 40;
 /// Ends of one exchange.
-const ENDS_MAX: usize = 40;
+const DESTINATIONS_MAX: usize = 40;
 /// Keys of the bindings to one end.
 const KEYS_MAX: usize = 3;
 
 #[derive(Serialize)]
-struct Exchange {
+struct TopologyExchange {
     name: String,
     #[serde(rename = "type")]
     kind: &'static str,
@@ -31,12 +31,12 @@ struct Exchange {
     rate: f64,
     /// Ends that fit the filter, of which `ends` has the first.
     end_count: usize,
-    ends: Vec<End>,
+    ends: Vec<TopologyDestination>,
 }
 
 /// A queue or exchange, with all bindings that lead there from one exchange.
 #[derive(Serialize)]
-struct End {
+struct TopologyDestination {
     name: String,
     is_exchange: bool,
     bindings: usize,
@@ -47,43 +47,46 @@ struct End {
 }
 
 pub(crate) async fn get(
-    State(node): Shared,
-    Names(vhost): Names<String>,
-    parameters: Parameters,
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
 ) -> Json<Value> {
     let (mut bindings, counts, (published, _)) = tokio::join!(
-        bindings::copied(&node, &vhost, Wanted::All),
-        node.operators().queue_counts(None, PEERS_DEADLINE),
-        node.operators().exchange_stats(None, PEERS_DEADLINE),
+        bindings::collect_bindings(&node, &vhost, BindingFilter::All),
+        node.admin().queue_counts(None, PEER_TIMEOUT),
+        node.admin().exchange_stats(None, PEER_TIMEOUT),
     );
-    let part = parameters.get("name").unwrap_or_default().to_lowercase();
+    let search_term = parameters.get("name").unwrap_or_default().to_lowercase();
     let draw = move || {
-        let fits = |text: &str| part.is_empty() || text.to_lowercase().contains(&part);
+        let is_match =
+            |text: &str| search_term.is_empty() || text.to_lowercase().contains(&search_term);
         let total = bindings.len();
-        let mut exchanges = exchanges(&node, &vhost);
+        let mut exchanges = collect_exchanges(&node, &vhost);
         clear_ignored_keys(&mut bindings, &exchanges);
-        bindings.retain(|b| fits(&b.source) || fits(&b.destination) || fits(&key(b)));
-        let of_sources = bindings.chunk_by(|a, b| a.source == b.source);
-        let of_sources: BTreeMap<_, _> = of_sources.map(|all| (&*all[0].source, all)).collect();
+        bindings.retain(|b| {
+            is_match(&b.source) || is_match(&b.destination) || is_match(&binding_label(b))
+        });
+        let by_source = bindings.chunk_by(|a, b| a.source == b.source);
+        let by_source: BTreeMap<_, _> = by_source.map(|all| (&*all[0].source, all)).collect();
         exchanges.retain_mut(|exchange| {
             let stats = published.get(&(vhost.clone(), exchange.name.clone()));
             exchange.rate = stats.map_or(0.0, |stats| rate(stats, "publish_in"));
             // Every virtual host has those of the specification, mostly unused.
             let is_used = exchange.rate > 0.0 || !exchange.name.starts_with("amq.");
-            of_sources.contains_key(&*exchange.name) || (is_used && fits(&exchange.name))
+            by_source.contains_key(&*exchange.name) || (is_used && is_match(&exchange.name))
         });
         let exchange_count = exchanges.len();
         exchanges.sort_by(|a, b| b.rate.total_cmp(&a.rate));
         exchanges.truncate(EXCHANGES_MAX);
         for exchange in &mut exchanges {
-            let bindings = of_sources.get(&*exchange.name).copied();
-            exchange.ends = ends(&node, bindings.unwrap_or_default(), &counts);
+            let bindings = by_source.get(&*exchange.name).copied();
+            exchange.ends = group_destinations(&node, bindings.unwrap_or_default(), &counts);
             exchange.end_count = exchange.ends.len();
-            exchange.ends.truncate(ENDS_MAX);
+            exchange.ends.truncate(DESTINATIONS_MAX);
         }
         json!({"binding_count": total, "exchange_count": exchange_count, "exchanges": exchanges})
     };
-    Json(aside(draw).await)
+    Json(run_blocking(draw).await)
 }
 
 fn rate(stats: &MessageStats, name: &str) -> f64 {
@@ -91,7 +94,7 @@ fn rate(stats: &MessageStats, name: &str) -> f64 {
 }
 
 /// A binding's key; its arguments if it has none, as at a headers exchange.
-fn key(binding: &BindingCopy) -> String {
+fn binding_label(binding: &BindingCopy) -> String {
     if !binding.key.is_empty() {
         return String::from_utf8_lossy(&binding.key).into_owned();
     }
@@ -105,22 +108,22 @@ fn key(binding: &BindingCopy) -> String {
 }
 
 /// All but the default exchange, without traffic and ends.
-fn exchanges(node: &Node, vhost: &str) -> Vec<Exchange> {
-    let mut all: Vec<Exchange> = Vec::new();
+fn collect_exchanges(node: &Node, vhost: &str) -> Vec<TopologyExchange> {
+    let mut all: Vec<TopologyExchange> = Vec::new();
     loop {
         let table = node.metadata().table().read();
         let before = all.len();
-        let more = table.exchanges_after(vhost, all.last().map_or("", |last| &last.name));
-        all.extend(more.take(CHUNK).map(|exchange| Exchange {
+        let remaining = table.exchanges_after(vhost, all.last().map_or("", |last| &last.name));
+        all.extend(remaining.take(CHUNK_SIZE).map(|exchange| TopologyExchange {
             name: exchange.name.to_owned(),
             kind: exchange.kind,
             routes_by_headers: routes_by_headers(&exchange),
-            alternate: alternate(&table, &exchange),
+            alternate: alternate_exchange(&table, &exchange),
             rate: 0.0,
             end_count: 0,
             ends: Vec::new(),
         }));
-        if all.len() < before + CHUNK {
+        if all.len() < before + CHUNK_SIZE {
             return all;
         }
     }
@@ -134,7 +137,7 @@ fn routes_by_headers(exchange: &ExchangeView<'_>) -> bool {
 }
 
 /// A headers exchange ignores the keys of its bindings, so the picture must not show them.
-fn clear_ignored_keys(bindings: &mut [BindingCopy], exchanges: &[Exchange]) {
+fn clear_ignored_keys(bindings: &mut [BindingCopy], exchanges: &[TopologyExchange]) {
     let by_headers = exchanges
         .iter()
         .filter(|exchange| exchange.routes_by_headers);
@@ -147,43 +150,47 @@ fn clear_ignored_keys(bindings: &mut [BindingCopy], exchanges: &[Exchange]) {
     }
 }
 
-fn alternate(table: &Table, exchange: &ExchangeView<'_>) -> Option<String> {
+fn alternate_exchange(table: &Table, exchange: &ExchangeView<'_>) -> Option<String> {
     let policy = table.policy_of_exchange(exchange.vhost, exchange.name);
-    let named = |raw| {
+    let alternate_in = |raw| {
         Some(
             arguments::to_json(raw)["alternate-exchange"]
                 .as_str()?
                 .to_owned(),
         )
     };
-    named(exchange.arguments).or_else(|| named(&policy.definition))
+    alternate_in(exchange.arguments).or_else(|| alternate_in(&policy.definition))
 }
 
 /// The ends of one exchange's bindings, which are in order: exchanges, then the busiest queues.
-fn ends(node: &Arc<Node>, bindings: &[BindingCopy], counts: &QueueCounts) -> Vec<End> {
-    let by_end =
+fn group_destinations(
+    node: &Arc<Node>,
+    bindings: &[BindingCopy],
+    counts: &QueueCounts,
+) -> Vec<TopologyDestination> {
+    let by_destination =
         bindings.chunk_by(|a, b| a.to_exchange == b.to_exchange && a.destination == b.destination);
-    let end = |bindings: &[BindingCopy]| {
+    let summarize = |bindings: &[BindingCopy]| {
         let first = &bindings[0];
         let table = node.metadata().table().read();
         let queue = table.queue(&first.vhost, &first.destination);
         let queue = queue.filter(|_| !first.to_exchange);
-        let counted = queue.and_then(|queue| counts.queues.get(&queue.id));
-        End {
+        let queue_counts = queue.and_then(|queue| counts.queues.get(&queue.id));
+        TopologyDestination {
             name: first.destination.to_string(),
             is_exchange: first.to_exchange,
             bindings: bindings.len(),
-            keys: bindings.iter().take(KEYS_MAX).map(key).collect(),
-            rate: counted.map_or(0.0, |(_, stats)| rate(&stats.messages(), "publish")),
-            messages: counted.map_or(0, |(counts, _)| counts.ready + counts.unacked),
+            keys: bindings.iter().take(KEYS_MAX).map(binding_label).collect(),
+            rate: queue_counts.map_or(0.0, |(_, stats)| rate(&stats.messages(), "publish")),
+            messages: queue_counts.map_or(0, |(counts, _)| counts.ready + counts.unacked),
         }
     };
-    let mut ends: Vec<End> = by_end.map(end).collect();
-    ends.sort_by(|a, b| {
+    let mut destinations: Vec<TopologyDestination> = by_destination.map(summarize).collect();
+    destinations.sort_by(|a, b| {
         let by_kind = b.is_exchange.cmp(&a.is_exchange);
         by_kind
             .then(b.rate.total_cmp(&a.rate))
             .then(b.messages.cmp(&a.messages))
     });
-    ends
+    destinations
 }

@@ -3,10 +3,10 @@
 use crate::common::{Api, ready};
 use axum::http::Method;
 use serde_json::{Value, json};
-use warren_node::audit::Who;
+use warren_node::audit::Actor;
 
 /// All that takes guest's rights or password away.
-fn ways() -> Vec<(Method, &'static str, Value)> {
+fn lockout_requests() -> Vec<(Method, &'static str, Value)> {
     let import = |user: Value| json!({"users": [user], "vhosts": [{"name": "imported"}]});
     vec![
         (Method::DELETE, "users/guest", json!({})),
@@ -43,14 +43,18 @@ fn ways() -> Vec<(Method, &'static str, Value)> {
     ]
 }
 
-async fn ask(api: &Api, (method, path, body): &(Method, &str, Value), query: &str) -> (u16, Value) {
+async fn send_request(
+    api: &Api,
+    (method, path, body): &(Method, &str, Value),
+    query: &str,
+) -> (u16, Value) {
     let path = format!("{path}{query}");
-    let (status, _, answer) = api.send(method.clone(), &path, body.to_string()).await;
-    (status.as_u16(), answer)
+    let (status, _, response) = api.send(method.clone(), &path, body.to_string()).await;
+    (status.as_u16(), response)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_would_lock_everybody_out_is_told() {
+async fn removing_last_administrator_is_refused() {
     let api = ready().await;
     for (name, body) in [
         ("monitor", json!({"password": "x", "tags": "monitoring"})),
@@ -59,17 +63,17 @@ async fn whoever_would_lock_everybody_out_is_told() {
         assert_eq!(api.put(&format!("users/{name}"), body).await, 201);
     }
     let before = api.get("users").await;
-    for way in &ways() {
-        let queries: &[&str] = match way.1 {
+    for request in &lockout_requests() {
+        let queries: &[&str] = match request.1 {
             "definitions" => &["", "?dry_run=true"],
             _ => &[""],
         };
         for query in queries {
-            let (status, answer) = ask(&api, way, query).await;
-            assert_eq!((status, &answer["error"]), (400, &json!("bad_request")));
-            let reason = answer["reason"].as_str().unwrap();
+            let (status, response) = send_request(&api, request, query).await;
+            assert_eq!((status, &response["error"]), (400, &json!("bad_request")));
+            let reason = response["reason"].as_str().unwrap();
             for part in ["without 'guest'", "(force=true)"] {
-                assert!(reason.contains(part), "{way:?}: {reason}");
+                assert!(reason.contains(part), "{request:?}: {reason}");
             }
         }
     }
@@ -80,31 +84,31 @@ async fn whoever_would_lock_everybody_out_is_told() {
 
 /// The first thing that many do: an administrator of their own, and guest goes.
 #[tokio::test(flavor = "multi_thread")]
-async fn with_another_administrator_guest_may_go() {
-    for way in &ways() {
+async fn guest_can_be_removed_if_another_administrator_exists() {
+    for request in &lockout_requests() {
         let api = ready().await;
         let own = json!({"password": "x", "tags": "administrator"});
         assert_eq!(api.put("users/own", own).await, 201);
-        let (status, answer) = ask(&api, way, "").await;
-        assert_eq!(status, 204, "{way:?}: {answer}");
+        let (status, response) = send_request(&api, request, "").await;
+        assert_eq!(status, 204, "{request:?}: {response}");
         assert_eq!(api.user("own", "x").get("whoami").await["name"], "own");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn there_is_a_way_back() {
+async fn recover_admin_restores_access_after_forced_lockout() {
     let api = ready().await;
-    let (status, _) = ask(&api, &ways()[0], "?force=true").await;
+    let (status, _) = send_request(&api, &lockout_requests()[0], "?force=true").await;
     assert_eq!(status, 204);
-    let (status, answer) = api.try_get("overview").await;
-    assert_eq!(status, 401, "the cluster is there: {answer}");
-    let reason = answer["reason"].as_str().unwrap();
+    let (status, response) = api.try_get("overview").await;
+    assert_eq!(status, 401, "the cluster is there: {response}");
+    let reason = response["reason"].as_str().unwrap();
     assert!(reason.contains("warren recover-admin"), "{reason}");
 
     let recover = |name: &'static str, password: &'static str| {
         api.node
             .access()
-            .recover_administrator(name, password, Who::default())
+            .recover_administrator(name, password, Actor::default())
     };
     for (name, password) in [("", "x"), ("heir", "")] {
         assert!(recover(name, password).await.is_err());
@@ -126,7 +130,7 @@ async fn there_is_a_way_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_names_the_users_that_it_changes() {
+async fn import_report_lists_changed_users() {
     let api = ready().await;
     for (name, tags) in [("same", "a"), ("other", "a")] {
         let user = json!({"password_hash": "", "tags": tags});
@@ -136,15 +140,15 @@ async fn an_import_names_the_users_that_it_changes() {
     let guest = json!({"name": "guest", "password": "guest", "tags": "administrator"});
     let definitions =
         json!({"users": [user("same", "a"), user("other", "b"), user("new", ""), guest]});
-    for how in ["dry_run", "report"] {
-        let path = format!("definitions?{how}=true");
+    for mode in ["dry_run", "report"] {
+        let path = format!("definitions?{mode}=true");
         let (status, _, report) = api.post(&path, definitions.clone()).await;
         assert_eq!(status, 200, "{report}");
         assert_eq!(
             report["changed_users"],
             json!([{"name": "other", "changes": ["tags"]}, {"name": "guest", "changes": ["password"]}])
         );
-        let counted = (&report["creates"]["users"], &report["changes"]["users"]);
-        assert_eq!(counted, (&json!(1), &json!(2)));
+        let counts = (&report["creates"]["users"], &report["changes"]["users"]);
+        assert_eq!(counts, (&json!(1), &json!(2)));
     }
 }

@@ -13,7 +13,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_tells_its_state() {
+async fn status_routes_report_node_state() {
     let api = ready().await;
     assert_eq!(
         api.authorized(None).try_get("health").await,
@@ -113,7 +113,7 @@ async fn a_node_tells_its_state() {
 
 /// A load balancer sends the node no more clients as soon as it begins to stop.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_stops_says_so() {
+async fn health_fails_while_node_is_stopping() {
     let api = ready().await;
     api.node.shutdown().await;
     let (status, body) = api.try_get("health").await;
@@ -125,8 +125,8 @@ async fn a_node_that_stops_says_so() {
 
 /// A node whose peers are not there founds nothing, says so, and does not pretend to know definitions.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_cluster_is_unavailable() {
-    let api = Api::of(start(&["node2", "node3"]).await);
+async fn node_without_cluster_is_unavailable() {
+    let api = Api::for_node(start(&["node2", "node3"]).await);
     let (status, body) = api.authorized(None).try_get("health").await;
     assert_eq!((status, &body["status"]), (503, &json!("unavailable")));
     assert!(
@@ -143,19 +143,19 @@ async fn a_node_without_a_cluster_is_unavailable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_known_users_with_a_tag_may_ask() {
+async fn api_requires_authenticated_user_with_tag() {
     let api = ready().await;
     assert_eq!(
         api.get("whoami").await,
         json!({"name": "guest", "tags": ["administrator"]})
     );
-    for (who, api) in [
+    for (case, api) in [
         ("nobody", api.authorized(None)),
         ("wrong password", api.user("guest", "guest2")),
         ("unknown", api.user("someone", "guest")),
         ("no basic", api.authorized(Some("Bearer Z3Vlc3Q6Z3Vlc3Q="))),
-        ("from afar", api.from(Some("192.0.2.7:4000"))),
-        ("from nowhere", api.from(None)),
+        ("from afar", api.with_peer(Some("192.0.2.7:4000"))),
+        ("from nowhere", api.with_peer(None)),
     ] {
         for path in [
             "whoami",
@@ -176,14 +176,14 @@ async fn only_known_users_with_a_tag_may_ask() {
             assert_eq!(
                 (status.as_u16(), &body["error"]),
                 (401, &json!("not_authorised")),
-                "{who} {path}"
+                "{case} {path}"
             );
             assert!(
                 headers["www-authenticate"]
                     .to_str()
                     .unwrap()
                     .starts_with("Basic "),
-                "{who} {path}"
+                "{case} {path}"
             );
         }
     }
@@ -202,7 +202,7 @@ async fn only_known_users_with_a_tag_may_ask() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tags_and_permissions_decide_what_is_seen() {
+async fn tags_and_permissions_determine_visibility() {
     let api = ready().await;
     api.put("vhosts/a", json!({})).await;
     api.put("vhosts/b", json!({})).await;
@@ -253,7 +253,7 @@ async fn tags_and_permissions_decide_what_is_seen() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_vhosts_and_permissions() {
+async fn users_vhosts_and_permissions_can_be_managed() {
     let api = ready().await;
     assert_eq!(
         api.put("vhosts/a%2Fb%25", json!({"description": "x"}))
@@ -265,13 +265,13 @@ async fn users_vhosts_and_permissions() {
     assert_eq!(api.get("vhosts/a%2Fb%25").await["name"], "a/b%");
     assert_eq!(api.try_get("vhosts/none").await.0, 404);
     assert!(
-        api.refused(&format!("vhosts/{}", "v".repeat(256)), json!({}))
+        api.put_expecting_400(&format!("vhosts/{}", "v".repeat(256)), json!({}))
             .await
             .contains("255")
     );
 
     assert!(
-        api.refused("users/u", json!({"password": "x"}))
+        api.put_expecting_400("users/u", json!({"password": "x"}))
             .await
             .contains("tags")
     );
@@ -297,12 +297,12 @@ async fn users_vhosts_and_permissions() {
     assert_eq!(api.user("u", "test12").get("whoami").await["name"], "u");
     assert_eq!(api.get("users/u").await["password_hash"], hash);
     assert!(
-        api.refused("users/u", json!({"password_hash": "AAAA", "tags": ""}))
+        api.put_expecting_400("users/u", json!({"password_hash": "AAAA", "tags": ""}))
             .await
             .contains("password_hash")
     );
     assert!(
-        api.refused(
+        api.put_expecting_400(
             "users/u",
             json!({"password_hash": hash, "hashing_algorithm": "md5", "tags": ""})
         )
@@ -317,16 +317,16 @@ async fn users_vhosts_and_permissions() {
         json!({"user": "u", "vhost": "a/b%", "configure": "^a", "write": ".*", "read": ""});
     assert_eq!(api.get("permissions/a%2Fb%25/u").await, expected);
     assert_eq!(api.get("users/u/permissions").await, json!([expected]));
-    let maker =
+    let creator =
         json!({"user": "guest", "vhost": "a/b%", "configure": ".*", "write": ".*", "read": ".*"});
     assert_eq!(
         api.get("vhosts/a%2Fb%25/permissions").await,
-        json!([maker, expected]),
+        json!([creator, expected]),
         "who makes a virtual host may do everything in it"
     );
     assert_eq!(api.get("permissions").await.as_array().unwrap().len(), 3);
     assert!(
-        api.refused(
+        api.put_expecting_400(
             "permissions/%2F/u",
             json!({"configure": "(", "write": "", "read": ""})
         )
@@ -334,7 +334,7 @@ async fn users_vhosts_and_permissions() {
         .contains("configure")
     );
     assert!(
-        api.refused("permissions/%2F/u", json!({"configure": "", "write": ""}))
+        api.put_expecting_400("permissions/%2F/u", json!({"configure": "", "write": ""}))
             .await
             .contains("read")
     );
@@ -376,7 +376,7 @@ async fn users_vhosts_and_permissions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_route_is_explained() {
+async fn explain_reports_matching_bindings_and_unroutable_reason() {
     let api = ready().await;
     api.put("queues/%2F/q", json!({"durable": true})).await;
     api.post(
@@ -411,7 +411,7 @@ async fn a_route_is_explained() {
         "q",
         "the default exchange"
     );
-    for (query, why) in [
+    for (query, expected) in [
         ("key=q", None),
         ("exchange=none", None),
         ("key=none", Some("there is no queue 'none' in vhost '/'")),
@@ -424,13 +424,14 @@ async fn a_route_is_explained() {
             Some("nothing is bound from exchange 'amq.fanout'"),
         ),
     ] {
-        let told = &api.get(&format!("routing/explain?{query}")).await["unroutable"];
-        assert_eq!(told.is_null(), why.is_none(), "{query}: {told}");
+        let reason = &api.get(&format!("routing/explain?{query}")).await["unroutable"];
+        assert_eq!(reason.is_null(), expected.is_none(), "{query}: {reason}");
         assert!(
-            told.as_str()
+            reason
+                .as_str()
                 .unwrap_or_default()
-                .contains(why.unwrap_or_default()),
-            "{query}: {told}"
+                .contains(expected.unwrap_or_default()),
+            "{query}: {reason}"
         );
     }
     assert_eq!(
@@ -442,7 +443,7 @@ async fn a_route_is_explained() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_requests_have_answers() {
+async fn bad_requests_get_json_errors() {
     let api = ready().await;
     for path in ["", "none", "queues/%2F/q/none", "queues/%2F/q/bindings/x"] {
         let (status, body) = api.try_get(path).await;
@@ -459,11 +460,11 @@ async fn bad_requests_have_answers() {
     );
     assert!(headers["allow"].to_str().unwrap().contains("PUT"));
     for body in ["{", "[]", "\"x\"", "7", "\u{0}"] {
-        let (status, _, answer) = api.send(Method::PUT, "queues/%2F/q", body).await;
+        let (status, _, response) = api.send(Method::PUT, "queues/%2F/q", body).await;
         assert_eq!(
-            (status.as_u16(), &answer["error"]),
+            (status.as_u16(), &response["error"]),
             (400, &json!("bad_request")),
-            "{body}: {answer}"
+            "{body}: {response}"
         );
     }
     assert_eq!(api.try_get("queues/%ff/q").await.0, 400, "names are UTF-8");
@@ -478,11 +479,11 @@ async fn bad_requests_have_answers() {
         .0,
         400
     );
-    let (status, _, answer) = api
+    let (status, _, response) = api
         .send(Method::PUT, "queues/%2F/q", " ".repeat((1 << 20) + 1))
         .await;
     assert_eq!(
-        (status.as_u16(), &answer["error"]),
+        (status.as_u16(), &response["error"]),
         (413, &json!("bad_request"))
     );
     for body in ["", "null", " {} "] {
@@ -498,7 +499,7 @@ async fn bad_requests_have_answers() {
 
 /// RabbitMQ's routes that have little to do here.
 #[tokio::test(flavor = "multi_thread")]
-async fn rebalancing_and_actions_on_queues_are_taken() {
+async fn rebalance_and_queue_actions_are_accepted() {
     let api = ready().await;
     assert_eq!(api.put("queues/%2F/q", json!({"durable": true})).await, 201);
     let actions = "queues/%2F/q/actions";
@@ -511,15 +512,15 @@ async fn rebalancing_and_actions_on_queues_are_taken() {
         ("rebalance/queues", json!({}), 204),
         ("rebalance/other", json!({}), 404),
     ] {
-        let (status, _, answer) = api.post(path, body).await;
-        assert_eq!(status, expected, "{path}: {answer}");
+        let (status, _, response) = api.post(path, body).await;
+        assert_eq!(status, expected, "{path}: {response}");
     }
     assert_eq!(api.get("ring").await["given"], json!([]));
 }
 
 /// A node that is alone has the same table as itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn tables_are_compared() {
+async fn routing_diff_of_single_node_is_empty() {
     let api = ready().await;
     let diff = api.get("routing/diff").await;
     let digest = api.get("routing/digest").await;

@@ -27,7 +27,7 @@ const ALL: [&str; 17] = [
 ];
 
 /// The checks that are answered without a login, as in RabbitMQ.
-const OPEN: [&str; 4] = [
+const PUBLIC_CHECKS: [&str; 4] = [
     "below-node-connection-limit",
     "ready-to-serve-clients",
     "is-in-service",
@@ -35,15 +35,19 @@ const OPEN: [&str; 4] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_healthy_node_passes_all_and_only_for_who_may_ask() {
+async fn healthy_node_passes_all_checks_and_enforces_authentication() {
     let api = ready().await;
     for check in ALL {
         let path = format!("health/checks/{check}");
         let (status, body) = api.try_get(&path).await;
         assert_eq!((status, &body["status"]), (200, &json!("ok")), "{check}");
-        let status = if OPEN.contains(&check) { 200 } else { 401 };
-        let nobody = api.authorized(None);
-        assert_eq!(nobody.try_get(&path).await.0, status, "{check}");
+        let status = if PUBLIC_CHECKS.contains(&check) {
+            200
+        } else {
+            401
+        };
+        let anonymous = api.authorized(None);
+        assert_eq!(anonymous.try_get(&path).await.0, status, "{check}");
         let (status, ..) = api.send(Method::POST, &path, "").await;
         assert_eq!(status, 405, "{check}");
     }
@@ -57,7 +61,7 @@ async fn a_healthy_node_passes_all_and_only_for_who_may_ask() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_there_fails_and_nonsense_is_refused() {
+async fn missing_listener_fails_and_invalid_arguments_are_rejected() {
     let api = ready().await;
     let check = |name: &'static str| {
         let api = api.clone();
@@ -91,10 +95,10 @@ async fn what_is_not_there_fails_and_nonsense_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_that_expire_are_named() {
+async fn expiration_check_lists_expiring_certificates() {
     let api = ready().await;
     api.node.set_certificates(vec![Certificate {
-        what: "amqp server.pem".into(),
+        description: "amqp server.pem".into(),
         subject: "CN=localhost".into(),
         not_after: SystemTime::now() + Duration::from_secs(10 * 24 * 60 * 60),
     }]);
@@ -109,7 +113,7 @@ async fn certificates_that_expire_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_alarm_fails_the_checks_for_alarms() {
+async fn memory_alarm_fails_alarm_checks() {
     let settings = Settings {
         memory_limit_bytes: 10,
         ..Settings::default()
@@ -135,7 +139,7 @@ async fn an_alarm_fails_the_checks_for_alarms() {
 
 /// A node that stops is taken out by whoever looks after it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_stops_serves_nobody() {
+async fn readiness_checks_fail_while_node_is_stopping() {
     let api = ready().await;
     api.node.shutdown().await;
     for check in ["ready-to-serve-clients", "is-in-service"] {
@@ -149,7 +153,7 @@ async fn a_node_that_stops_serves_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_aliveness_test_sends_a_message_through() {
+async fn aliveness_test_round_trips_message() {
     let api = ready().await;
     for _ in 0..2 {
         assert_eq!(api.get("aliveness-test/%2F").await, json!({"status": "ok"}));
@@ -166,9 +170,9 @@ async fn the_aliveness_test_sends_a_message_through() {
         api.user("m", "p").try_get("aliveness-test/%2F").await.0,
         404
     );
-    for lacking in ["configure", "write", "read"] {
+    for missing in ["configure", "write", "read"] {
         let mut permissions = json!({"configure": ".*", "write": ".*", "read": ".*"});
-        permissions[lacking] = json!("^$");
+        permissions[missing] = json!("^$");
         assert!(api.put("permissions/%2F/m", permissions).await < 300);
         assert_eq!(
             api.user("m", "p").get("aliveness-test/%2F").await["status"],
@@ -179,11 +183,11 @@ async fn the_aliveness_test_sends_a_message_through() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_way_to_log_in_is_told_to_everybody() {
-    let api = Api::of(start(&["node2", "node3"]).await);
-    let nobody = api.authorized(None);
-    assert_eq!(nobody.get("auth").await, json!({"oauth_enabled": false}));
-    assert_eq!(nobody.try_get("extensions").await.0, 401);
+async fn auth_route_needs_no_login() {
+    let api = Api::for_node(start(&["node2", "node3"]).await);
+    let anonymous = api.authorized(None);
+    assert_eq!(anonymous.get("auth").await, json!({"oauth_enabled": false}));
+    assert_eq!(anonymous.try_get("extensions").await.0, 401);
     let api = ready().await;
     for path in ["extensions", "feature-flags"] {
         assert_eq!(api.get(path).await, json!([]), "{path}");

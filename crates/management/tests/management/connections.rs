@@ -1,6 +1,6 @@
 //! Connections, channels, consumers and rates as operators see them.
 
-use crate::common::amqp::{Amqp, short};
+use crate::common::amqp::{AmqpClient, short};
 use crate::common::{Api, ready};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -15,11 +15,11 @@ const NAME: &str = "127.0.0.1:40001 -> 127.0.0.1:5672";
 const PATH: &str = "127.0.0.1%3A40001%20-%3E%20127.0.0.1%3A5672";
 
 /// Asks until what is answered fits: what a session has done shows when its turn is over.
-async fn until(api: &Api, path: &str, fits: impl Fn(&Value) -> bool) -> Value {
+async fn poll_until(api: &Api, path: &str, predicate: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         let found = api.get(path).await;
-        if fits(&found) {
+        if predicate(&found) {
             return found;
         }
         assert!(Instant::now() < deadline, "{path}: {found:#}");
@@ -27,8 +27,8 @@ async fn until(api: &Api, path: &str, fits: impl Fn(&Value) -> bool) -> Value {
     }
 }
 
-async fn consuming(api: &Api) -> Amqp {
-    let mut amqp = Amqp::open_from(&api.node, PEER).await;
+async fn open_with_consumer(api: &Api) -> AmqpClient {
+    let mut amqp = AmqpClient::open_from(&api.node, PEER).await;
     let declare = QueueDeclare {
         queue: short("q"),
         durable: true,
@@ -72,10 +72,10 @@ async fn consuming(api: &Api) -> Amqp {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_and_what_belongs_to_it_are_shown() {
+async fn connection_is_listed_with_channels_and_consumers() {
     let api = ready().await;
     assert_eq!(api.get("connections").await, json!([]));
-    let _amqp = consuming(&api).await;
+    let _amqp = open_with_consumer(&api).await;
 
     let all = api.get("connections").await;
     let row = &all[0];
@@ -123,7 +123,7 @@ async fn a_connection_and_what_belongs_to_it_are_shown() {
     assert_eq!(api.try_get("connections/none").await.0, 404);
 
     let acked = |channels: &Value| channels[0]["message_stats"]["ack"] == 1;
-    let channels = until(&api, "channels", acked).await;
+    let channels = poll_until(&api, "channels", acked).await;
     let channel = &channels[0];
     assert_eq!(
         (&channel["name"], &channel["number"], &channel["confirm"]),
@@ -187,7 +187,7 @@ async fn a_connection_and_what_belongs_to_it_are_shown() {
     let channel = api.get(&format!("channels/{PATH}%20(1)")).await;
     assert_eq!(channel["consumer_details"], consumers);
 
-    let queue = until(&api, "queues/%2F/q", |q| q["message_stats"]["ack"] == 1).await;
+    let queue = poll_until(&api, "queues/%2F/q", |q| q["message_stats"]["ack"] == 1).await;
     let stats = &queue["message_stats"];
     assert_eq!(
         (&stats["publish"], &stats["deliver_get"]),
@@ -203,11 +203,11 @@ async fn a_connection_and_what_belongs_to_it_are_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_of_connections_are_paged_sorted_and_narrowed() {
+async fn connection_list_supports_paging_sorting_and_columns() {
     let api = ready().await;
     let mut open = Vec::new();
     for port in 1..=5 {
-        open.push(Amqp::open_from(&api.node, &format!("127.0.0.1:4000{port}")).await);
+        open.push(AmqpClient::open_from(&api.node, &format!("127.0.0.1:4000{port}")).await);
     }
     let page = api
         .get("connections?page=2&page_size=2&sort=peer_port&sort_reverse=true&columns=peer_port")
@@ -235,9 +235,9 @@ async fn lists_of_connections_are_paged_sorted_and_narrowed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closed_connection_hears_why() {
+async fn closed_connection_receives_reason() {
     let api = ready().await;
-    let mut amqp = Amqp::open_from(&api.node, PEER).await;
+    let mut amqp = AmqpClient::open_from(&api.node, PEER).await;
     assert_eq!(api.delete("connections/none").await, 404);
     assert_eq!(
         api.delete_with(&format!("connections/{PATH}"), "x-reason", "too loud")
@@ -250,10 +250,10 @@ async fn a_closed_connection_hears_why() {
         "{close}"
     );
     amqp.send(0, Method::ConnectionCloseOk).await;
-    until(&api, "connections", |all| *all == json!([])).await;
+    poll_until(&api, "connections", |all| *all == json!([])).await;
     assert_eq!(api.delete(&format!("connections/{PATH}")).await, 404);
 
-    let mut again = Amqp::open_from(&api.node, PEER).await;
+    let mut again = AmqpClient::open_from(&api.node, PEER).await;
     assert_eq!(api.delete("connections/username/nobody").await, 204);
     assert_eq!(api.get("connections").await.as_array().unwrap().len(), 1);
     assert_eq!(api.delete("connections/username/guest").await, 204);
@@ -262,9 +262,9 @@ async fn a_closed_connection_hears_why() {
 
 /// Such a client hears nothing, but its connection goes on being told of, and goes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_whose_client_does_not_read_is_shown_and_closed() {
+async fn connection_of_stalled_client_is_listed_and_can_be_closed() {
     let api = ready().await;
-    let mut amqp = Amqp::open_from(&api.node, PEER).await;
+    let mut amqp = AmqpClient::open_from(&api.node, PEER).await;
     let declare = QueueDeclare {
         queue: short("q"),
         ..QueueDeclare::default()
@@ -282,17 +282,17 @@ async fn a_connection_whose_client_does_not_read_is_shown_and_closed() {
         let (status, ..) = api.post("exchanges/%2F/amq.default/publish", publish).await;
         assert_eq!(status, 200);
     }
-    let waits = |all: &Value| all[0]["send_pend"].as_u64() > Some(0);
-    let shown = until(&api, "connections", waits).await;
-    assert_eq!(shown[0]["state"], "running");
+    let has_pending_output = |all: &Value| all[0]["send_pend"].as_u64() > Some(0);
+    let listed = poll_until(&api, "connections", has_pending_output).await;
+    assert_eq!(listed[0]["state"], "running");
     assert_eq!(api.delete(&format!("connections/{PATH}")).await, 204);
-    until(&api, "connections", |all| *all == json!([])).await;
+    poll_until(&api, "connections", |all| *all == json!([])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_see_and_close_their_own() {
+async fn users_can_see_and_close_only_own_connections() {
     let api = ready().await;
-    let _amqp = Amqp::open_from(&api.node, PEER).await;
+    let _amqp = AmqpClient::open_from(&api.node, PEER).await;
     for (name, tag) in [("m", "management"), ("w", "monitoring")] {
         let user = json!({"password": "p", "tags": tag});
         assert_eq!(api.put(&format!("users/{name}"), user).await, 201);
@@ -310,12 +310,12 @@ async fn users_see_and_close_their_own() {
         assert_eq!(manager.try_get(path).await.0, 401, "{path}");
         assert_eq!(monitor.try_get(path).await.0, 200, "{path}");
     }
-    for (who, path) in [
+    for (client, path) in [
         (&manager, path.as_str()),
         (&monitor, path.as_str()),
         (&monitor, "connections/username/guest"),
     ] {
-        assert_eq!(who.delete(path).await, 401, "{path}");
+        assert_eq!(client.delete(path).await, 401, "{path}");
     }
     assert_eq!(manager.delete("connections/username/m").await, 204);
     assert_eq!(

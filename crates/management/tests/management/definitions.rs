@@ -3,10 +3,10 @@
 use crate::common::ready;
 use axum::http::Method;
 use serde_json::{Value, json};
-use warren_model::command::{DeclareQueue, Destination, Place};
-use warren_model::{Command, Outcome, SessionId};
+use warren_model::command::{DeclareQueue, Destination, QueueLocation};
+use warren_model::{Command, CommandOutcome, SessionId};
 use warren_protocol::{OwnedTable, OwnedValue};
-use warren_routing::Check;
+use warren_routing::CheckResult;
 
 const SECOND: std::time::Duration = std::time::Duration::from_secs(1);
 
@@ -19,18 +19,18 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exchanges() {
+async fn exchanges_can_be_declared_listed_and_deleted() {
     let api = ready().await;
     let body = json!({"type": "topic", "durable": true, "internal": true, "arguments": {"alternate-exchange": "a"}, "unknown": [1]});
     assert_eq!(api.put("exchanges/%2F/x%2F%25y", body.clone()).await, 201);
     assert_eq!(api.put("exchanges/%2F/x%2F%25y", body).await, 204);
-    let known = api.get("exchanges/%2F/x%2F%25y").await;
+    let exchange = api.get("exchanges/%2F/x%2F%25y").await;
     let expected = json!({
         "name": "x/%y", "vhost": "/", "type": "topic", "durable": true, "auto_delete": false, "internal": true, "arguments": {"alternate-exchange": "a"}
     });
-    assert_eq!(known, expected);
+    assert_eq!(exchange, expected);
     let reason = api
-        .refused(
+        .put_expecting_400(
             "exchanges/%2F/x%2F%25y",
             json!({"type": "topic", "durable": "true", "internal": true}),
         )
@@ -40,12 +40,12 @@ async fn exchanges() {
         "{reason}"
     );
     assert!(
-        api.refused("exchanges/%2F/z", json!({"type": "none"}))
+        api.put_expecting_400("exchanges/%2F/z", json!({"type": "none"}))
             .await
             .contains("unknown exchange type 'none'")
     );
     assert!(
-        api.refused("exchanges/%2F/z", json!({"durable": 3}))
+        api.put_expecting_400("exchanges/%2F/z", json!({"durable": 3}))
             .await
             .contains("durable")
     );
@@ -100,14 +100,14 @@ async fn exchanges() {
 /// A queue declared over HTTP is equivalent to one that AMQP clients declare with integers of any
 /// width.
 #[tokio::test(flavor = "multi_thread")]
-async fn queues_are_as_if_declared_over_amqp() {
+async fn http_queue_declaration_is_equivalent_to_amqp() {
     let api = ready().await;
     let arguments = json!({"x-message-ttl": 60000, "x-max-length": 10, "x-dead-letter-exchange": "d", "mine": {"n": null, "l": [1, 2.5, "x"]}});
     let body = json!({"durable": true, "arguments": arguments});
     assert_eq!(api.put("queues/%2F/a%2Fb%25", body.clone()).await, 201);
     assert_eq!(api.put("queues/%2F/a%2Fb%25", body).await, 204);
     let reason = api
-        .refused(
+        .put_expecting_400(
             "queues/%2F/a%2Fb%25",
             json!({"durable": true, "arguments": {"x-message-ttl": 1}}),
         )
@@ -130,24 +130,24 @@ async fn queues_are_as_if_declared_over_amqp() {
             number: 1,
             ..api.node.own_session()
         },
-        place: Place::Shard(warren_model::ShardId(0)),
+        location: QueueLocation::Shard(warren_model::ShardId(0)),
     };
     assert!(matches!(
         api.node.metadata().table().read().check_queue(&declare),
-        Check::Equivalent(Outcome::Queue { created: false, .. })
+        CheckResult::Equivalent(CommandOutcome::Queue { created: false, .. })
     ));
     declare.durable = false;
     assert!(matches!(
         api.node.metadata().table().read().check_queue(&declare),
-        Check::Refused(_)
+        CheckResult::Refused(_)
     ));
 
     let mut queue = api.get("queues/%2F/a%2Fb%25").await;
     let consumers = queue.as_object_mut().unwrap().remove("consumer_details");
     assert_eq!(consumers, Some(json!([])));
-    let rules = queue.as_object_mut().unwrap().remove("rules").unwrap();
+    let settings = queue.as_object_mut().unwrap().remove("rules").unwrap();
     assert_eq!(
-        rules[1],
+        settings[1],
         json!({"key": "max-length", "value": 10, "source": "argument"})
     );
     let expected = json!({
@@ -164,7 +164,7 @@ async fn queues_are_as_if_declared_over_amqp() {
         api.put("queues/%2F/t", json!({"auto_delete": true})).await,
         201
     );
-    let places = ["a/b%", "t"].map(|name| {
+    let locations = ["a/b%", "t"].map(|name| {
         api.node
             .metadata()
             .table()
@@ -174,29 +174,32 @@ async fn queues_are_as_if_declared_over_amqp() {
             .place
     });
     assert!(
-        matches!(places, [Place::Shard(_), Place::Node(..)]),
-        "{places:?}"
+        matches!(
+            locations,
+            [QueueLocation::Shard(_), QueueLocation::Node(..)]
+        ),
+        "{locations:?}"
     );
 
     assert_eq!(api.put("queues/%2F/amq.q", json!({})).await, 401);
     assert_eq!(api.put("queues/none/q", json!({})).await, 404);
     assert!(
-        api.refused("queues/%2F/e", json!({"exclusive": true}))
+        api.put_expecting_400("queues/%2F/e", json!({"exclusive": true}))
             .await
             .contains("exclusive")
     );
     assert!(
-        api.refused("queues/%2F/e", json!({"arguments": {"x-expires": 0}}))
+        api.put_expecting_400("queues/%2F/e", json!({"arguments": {"x-expires": 0}}))
             .await
             .contains("x-expires")
     );
     assert!(
-        api.refused("queues/%2F/e", json!({"arguments": {"n": u64::MAX}}))
+        api.put_expecting_400("queues/%2F/e", json!({"arguments": {"n": u64::MAX}}))
             .await
             .contains("64-bit")
     );
     assert!(
-        api.refused("queues/%2F/e", json!({"arguments": "x"}))
+        api.put_expecting_400("queues/%2F/e", json!({"arguments": "x"}))
             .await
             .contains("arguments")
     );
@@ -212,7 +215,7 @@ async fn queues_are_as_if_declared_over_amqp() {
 
 /// An exclusive queue is seen and not touched.
 #[tokio::test(flavor = "multi_thread")]
-async fn exclusive_queues_belong_to_their_connection() {
+async fn exclusive_queue_is_visible_but_locked() {
     let api = ready().await;
     let session = SessionId {
         number: 7,
@@ -227,7 +230,7 @@ async fn exclusive_queues_belong_to_their_connection() {
         server_named: false,
         arguments: Vec::new(),
         session,
-        place: Place::Node(session.node, session.incarnation),
+        location: QueueLocation::Node(session.node, session.incarnation),
     };
     api.node
         .metadata()
@@ -248,7 +251,7 @@ async fn exclusive_queues_belong_to_their_connection() {
         "{body}"
     );
     assert!(
-        api.refused("queues/%2F/e", json!({}))
+        api.put_expecting_400("queues/%2F/e", json!({}))
             .await
             .contains("locked queue 'e'")
     );
@@ -269,7 +272,7 @@ async fn exclusive_queues_belong_to_their_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_come_in_pages() {
+async fn listings_are_paginated() {
     let api = ready().await;
     for i in 0..12 {
         assert_eq!(
@@ -330,7 +333,7 @@ async fn lists_come_in_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bindings() {
+async fn bindings_can_be_created_listed_and_deleted() {
     let api = ready().await;
     api.put("queues/%2F/q%2F1", json!({"durable": true})).await;
     api.put("exchanges/%2F/x", json!({"type": "headers"})).await;

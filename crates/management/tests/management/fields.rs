@@ -10,7 +10,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_tells_what_monitoring_reads() {
+async fn node_reports_fields_used_by_monitoring_tools() {
     let api = ready().await;
     let node = api.get("nodes/node1").await;
     for number in [
@@ -53,8 +53,8 @@ async fn a_node_tells_what_monitoring_reads() {
         env!("CARGO_PKG_VERSION")
     );
     assert_eq!(node["contexts"][0]["port"], "15672");
-    for made_up in ["gc_num", "disk_free"] {
-        assert_eq!(node.get(made_up), None, "{made_up}");
+    for absent in ["gc_num", "disk_free"] {
+        assert_eq!(node.get(absent), None, "{absent}");
     }
     let contexts = &api.get("overview").await["contexts"];
     assert_eq!(
@@ -67,7 +67,7 @@ async fn a_node_tells_what_monitoring_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vhost_tells_what_is_in_it() {
+async fn vhost_reports_message_totals() {
     let api = ready().await;
     assert_eq!(api.put("vhosts/v", json!({})).await, 201);
     assert_eq!(api.put("queues/%2F/q", json!({"durable": true})).await, 201);
@@ -77,13 +77,13 @@ async fn a_vhost_tells_what_is_in_it() {
         let publish = "exchanges/%2F/amq.default/publish";
         assert_eq!(api.post(publish, message.clone()).await.0, 200);
     }
-    let until = tokio::time::Instant::now() + std::time::Duration::from_secs(10);
+    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(10);
     let vhost = loop {
         let vhost = api.get("vhosts/%2F").await;
         if vhost["messages"] == 3 {
             break vhost;
         }
-        assert!(tokio::time::Instant::now() < until, "{vhost}");
+        assert!(tokio::time::Instant::now() < deadline, "{vhost}");
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     };
     assert_eq!(vhost["cluster_state"], json!({"node1": "running"}));
@@ -112,7 +112,7 @@ async fn a_vhost_tells_what_is_in_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queues_tell_their_replicas_and_as_little_as_is_asked() {
+async fn queue_listing_reports_replicas_and_honors_disable_stats() {
     let api = ready().await;
     assert_eq!(api.put("queues/%2F/d", json!({"durable": true})).await, 201);
     assert_eq!(api.put("queues/%2F/t", json!({})).await, 201);
@@ -142,21 +142,21 @@ async fn queues_tell_their_replicas_and_as_little_as_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn explanations_take_rabbitmqs_word_for_a_key_and_tell_the_ring() {
+async fn explain_accepts_routing_key_and_reports_ring_epoch() {
     let api = ready().await;
     assert_eq!(api.put("queues/%2F/q", json!({"durable": true})).await, 201);
     let epoch = api.get("ring").await["epoch"].clone();
     for query in ["key=q", "routing_key=q", "routing_key=q&key=other"] {
-        let told = api.get(&format!("routing/explain?{query}")).await;
-        assert_eq!(told["queues"][0]["name"], "q", "{query}");
-        assert_eq!(told["ring_epoch"], epoch);
+        let explanation = api.get(&format!("routing/explain?{query}")).await;
+        assert_eq!(explanation["queues"][0]["name"], "q", "{query}");
+        assert_eq!(explanation["ring_epoch"], epoch);
     }
     let plan = api.get("ring/plan").await;
     assert_eq!(plan, json!({"epoch": epoch, "moves": []}));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_without_permissions_are_listed_and_deleted_together() {
+async fn users_without_permissions_are_listed_and_bulk_deleted() {
     let api = ready().await;
     for name in ["a", "b", "c"] {
         assert_eq!(
@@ -184,7 +184,7 @@ async fn users_without_permissions_are_listed_and_deleted_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_topic_permission_is_deleted_by_its_exchange() {
+async fn topic_permission_can_be_deleted_by_exchange() {
     let api = ready().await;
     for exchange in ["amq.topic", "x"] {
         let body = json!({"exchange": exchange, "write": "a", "read": "b"});
@@ -199,7 +199,7 @@ async fn a_topic_permission_is_deleted_by_its_exchange() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn definitions_have_an_old_name_and_are_saved_under_any() {
+async fn definitions_support_legacy_path_and_download_name() {
     let api = ready().await;
     assert_eq!(
         api.get("all-configuration").await,
@@ -221,7 +221,7 @@ async fn definitions_have_an_old_name_and_are_saved_under_any() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_may_come_with_permissions() {
+async fn user_can_be_created_with_permissions() {
     let api = ready().await;
     let user = |vhost: &str, read: &str| {
         let permissions = json!({vhost: {"configure": "", "write": "^a", "read": read}});
@@ -232,14 +232,14 @@ async fn a_user_may_come_with_permissions() {
         api.get("permissions/%2F/ann").await,
         json!({"user": "ann", "vhost": "/", "configure": "", "write": "^a", "read": ".*"})
     );
-    let reason = api.refused("users/bob", user("/", "(")).await;
+    let reason = api.put_expecting_400("users/bob", user("/", "(")).await;
     assert!(reason.starts_with("/: read is no"), "{reason}");
     assert_eq!(api.put("users/bob", user("none", "")).await, 404);
     assert_eq!(api.try_get("users/bob").await.0, 404, "nothing is made");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn single_objects_show_the_columns_that_are_asked_for() {
+async fn single_object_routes_honor_columns() {
     let api = ready().await;
     assert_eq!(api.put("queues/%2F/q", json!({})).await, 201);
     for (path, name) in [
@@ -259,7 +259,7 @@ async fn single_objects_show_the_columns_that_are_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lengths_have_rates() {
+async fn queue_lengths_report_growth_rates() {
     let api = ready().await;
     assert_eq!(api.put("queues/%2F/q", json!({})).await, 201);
     let growing = async || {
@@ -287,15 +287,15 @@ async fn lengths_have_rates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_binding_is_found_by_rabbitmqs_key_and_by_that_of_earlier_releases() {
+async fn binding_is_found_by_current_and_legacy_properties_key() {
     let api = ready().await;
-    let ends = "bindings/%2F/e/amq.headers/e/amq.topic";
+    let path = "bindings/%2F/e/amq.headers/e/amq.topic";
     let binding = json!({"routing_key": "k", "arguments": {"a": "b"}});
-    assert_eq!(api.post(ends, binding).await.0, 201);
+    assert_eq!(api.post(path, binding).await.0, 201);
     let earlier = warren_routing::properties_key(b"k", b"\x01aS\0\0\0\x01b");
     for key in ["k~KCO9yA", &earlier] {
         assert_eq!(
-            api.get(&format!("{ends}/{key}")).await["properties_key"],
+            api.get(&format!("{path}/{key}")).await["properties_key"],
             "k~KCO9yA"
         );
     }

@@ -4,12 +4,12 @@ use crate::common::{Api, ready};
 use serde_json::{Value, json};
 
 async fn import(api: &Api, definitions: &Value) -> (u16, Value) {
-    let (status, _, answer) = api.post("definitions", definitions.clone()).await;
-    (status, answer)
+    let (status, _, response) = api.post("definitions", definitions.clone()).await;
+    (status, response)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limits_are_set_shown_and_taken_away() {
+async fn limits_can_be_set_listed_and_cleared() {
     let api = ready().await;
     assert_eq!(api.get("vhost-limits").await, json!([]));
     assert_eq!(api.get("vhost-limits/%2F").await, json!([]));
@@ -38,7 +38,7 @@ async fn limits_are_set_shown_and_taken_away() {
         ("vhost-limits/%2F/max-queues", json!({"value": "5"})),
         ("user-limits/guest/max-queues", value(1)),
     ] {
-        api.refused(path, body).await;
+        api.put_expecting_400(path, body).await;
     }
     assert_eq!(api.put("vhost-limits/none/max-queues", value(1)).await, 404);
     assert_eq!(
@@ -61,7 +61,7 @@ async fn limits_are_set_shown_and_taken_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn they_are_shown_to_many_and_set_by_administrators() {
+async fn only_administrators_can_change_limits() {
     let api = ready().await;
     for (name, tags) in [("m", "management"), ("w", "monitoring")] {
         let user = json!({"password": "p", "tags": tags});
@@ -75,26 +75,26 @@ async fn they_are_shown_to_many_and_set_by_administrators() {
     assert_eq!(manager.get("vhost-limits").await, json!([]));
     assert_eq!(manager.try_get("vhost-limits/%2F").await.0, 404);
     assert_eq!(monitor.get("vhost-limits").await[0]["vhost"], "/");
-    for who in [&manager, &monitor] {
-        assert_eq!(who.get("user-limits/m").await[0]["user"], "m");
+    for client in [&manager, &monitor] {
+        assert_eq!(client.get("user-limits/m").await[0]["user"], "m");
         for path in [vhost, user] {
-            assert_eq!(who.put(path, value.clone()).await, 401);
-            assert_eq!(who.delete(path).await, 401);
+            assert_eq!(client.put(path, value.clone()).await, 401);
+            assert_eq!(client.delete(path).await, 401);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn they_are_exported_and_imported() {
+async fn limits_are_exported_and_imported() {
     let api = ready().await;
-    let given = json!({
+    let definitions = json!({
         "vhosts": [{"name": "v", "limits": []}, {"name": "w", "limits": {"max-queues": 4}}],
         "users": [{"name": "u", "tags": [], "limits": {"max-connections": 3, "max-channels": 8}}],
         "queues": [{"name": "a", "vhost": "v"}, {"name": "b", "vhost": "v"}],
         "parameters": [{"vhost": "v", "component": "vhost-limits", "name": "limits", "value": {"max-queues": 2}}],
     });
-    let (status, answer) = import(&api, &given).await;
-    assert_eq!(status, 204, "{answer}");
+    let (status, response) = import(&api, &definitions).await;
+    assert_eq!(status, 204, "{response}");
     let exported = api.get("definitions").await;
     assert_eq!(
         exported["parameters"],
@@ -117,16 +117,16 @@ async fn they_are_exported_and_imported() {
 
     // All of it or nothing: two queues are there, and three would be too many.
     let more = json!({"queues": [{"name": "b", "vhost": "v"}, {"name": "c", "vhost": "v"}], "vhosts": [{"name": "new"}]});
-    let (status, answer) = import(&api, &more).await;
+    let (status, response) = import(&api, &more).await;
     assert_eq!(status, 400);
-    let reason = answer["reason"].as_str().unwrap();
+    let reason = response["reason"].as_str().unwrap();
     assert!(
         reason.contains("vhost 'v' has 2 queues, 1 more are given, and its limit is 2"),
         "{reason}"
     );
-    let (status, _, answer) = api.post("definitions?dry_run=true", more).await;
+    let (status, _, response) = api.post("definitions?dry_run=true", more).await;
     assert_eq!(status, 400);
-    let reason = answer["reason"].as_str().unwrap();
+    let reason = response["reason"].as_str().unwrap();
     assert!(
         reason.contains("vhost 'v' has 2 queues, 1 more are given, and its limit is 2"),
         "{reason}"

@@ -1,6 +1,6 @@
 //! Logins that succeed or fail, and how long a login lasts.
 
-use crate::common::amqp::{Amqp, short};
+use crate::common::amqp::{AmqpClient, short};
 use crate::common::{Api, ready, ready_with};
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -16,17 +16,17 @@ use warren_protocol::{
 const PEER: &str = "192.0.2.1:40000";
 
 /// An API whose node keeps passwords as a server does, and a user, asking from [`PEER`].
-async fn guarded(failures_a_minute: u32) -> Api {
+async fn start_with_throttling(failures_per_minute: u32) -> Api {
     let settings = Settings {
         password_hashing: PasswordHashing::Argon2id,
-        login_failures_a_minute: failures_a_minute,
+        login_failures_per_minute: failures_per_minute,
         ..Settings::default()
     };
     let api = ready_with(settings).await;
     for name in ["someone", "another"] {
         allow(&api, name).await;
     }
-    api.from(Some(PEER))
+    api.with_peer(Some(PEER))
 }
 
 async fn allow(api: &Api, name: &str) {
@@ -36,56 +36,59 @@ async fn allow(api: &Api, name: &str) {
     assert!(api.put(&format!("permissions/%2F/{name}"), all).await < 300);
 }
 
-async fn status(api: &Api, user: &str, password: &str) -> u16 {
+async fn login_status(api: &Api, user: &str, password: &str) -> u16 {
     api.user(user, password).try_get("whoami").await.0
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_right_password_gets_in_whatever_else_comes_from_its_address() {
-    let api = guarded(5).await;
+async fn correct_password_succeeds_during_flood_from_same_address() {
+    let api = start_with_throttling(5).await;
     let wrong: Vec<String> = (0..20).map(|n| format!("wrong {n}")).collect();
     let flood = join_all(
         wrong
             .iter()
-            .map(|password| status(&api, "someone", password)),
+            .map(|password| login_status(&api, "someone", password)),
     );
-    let begun = Instant::now();
-    let (verdicts, (another, another_after)) = tokio::join!(flood, async {
-        (status(&api, "another", "right").await, begun.elapsed())
+    let started = Instant::now();
+    let (statuses, (another, another_after)) = tokio::join!(flood, async {
+        (
+            login_status(&api, "another", "right").await,
+            started.elapsed(),
+        )
     });
-    assert_eq!((verdicts, another), (vec![401; 20], 200));
-    let all_after = begun.elapsed();
+    assert_eq!((statuses, another), (vec![401; 20], 200));
+    let all_after = started.elapsed();
     assert!(
         another_after < all_after / 2,
         "{another_after:?} of {all_after:?}"
     );
 
     // The same user, too, who has not logged in before.
-    assert_eq!(status(&api, "someone", "right").await, 200);
-    Amqp::open_as(&api.node, PEER, ["someone", "right"]).await;
+    assert_eq!(login_status(&api, "someone", "right").await, 200);
+    AmqpClient::open_as(&api.node, PEER, ["someone", "right"]).await;
 
-    let (begun, late) = (Instant::now(), Duration::from_secs(1));
-    assert_eq!(status(&api, "someone", "wrong again").await, 401);
-    assert!(begun.elapsed() >= late, "there were too many");
+    let (started, delay) = (Instant::now(), Duration::from_secs(1));
+    assert_eq!(login_status(&api, "someone", "wrong again").await, 401);
+    assert!(started.elapsed() >= delay, "there were too many");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_known_login_does_not_wait_behind_guesses_at_other_names() {
-    let api = guarded(5).await;
-    assert_eq!(status(&api, "someone", "right").await, 200);
+async fn cached_login_does_not_wait_behind_guesses_for_other_users() {
+    let api = start_with_throttling(5).await;
+    assert_eq!(login_status(&api, "someone", "right").await, 200);
     let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
     let guess = |n: u8| async move { access.authenticate(&[b'a' + n], b"wrong", peer).await };
     let mut flood = std::pin::pin!(join_all((0..20).map(guess)));
     assert!(futures::poll!(&mut flood).is_pending());
-    let known = access.authenticate(b"someone", b"right", peer);
-    assert_eq!(known.now_or_never(), Some(Ok(())));
+    let cached = access.authenticate(b"someone", b"right", peer);
+    assert_eq!(cached.now_or_never(), Some(Ok(())));
 }
 
 /// The line is a quarter of a minute long, and the answer a second late.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_known_login_does_not_wait_behind_guesses_at_its_own_name() {
-    let api = guarded(5).await;
-    assert_eq!(status(&api, "someone", "right").await, 200);
+async fn cached_login_does_not_wait_behind_guesses_for_same_user() {
+    let api = start_with_throttling(5).await;
+    assert_eq!(login_status(&api, "someone", "right").await, 200);
     let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
     let guess = |n: u16| async move {
         access
@@ -95,44 +98,44 @@ async fn a_known_login_does_not_wait_behind_guesses_at_its_own_name() {
     let elsewhere = || access.authenticate(b"someone", b"right", [192, 0, 2, 2].into());
     assert_eq!(elsewhere().await, Ok(()));
     let mut flood: FuturesUnordered<_> = (0..1000).map(guess).collect();
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut refused = 0;
-    let honest = async {
+    let legitimate = async {
         // By then all guesses are in line.
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(elsewhere().now_or_never(), Some(Ok(())));
-        status(&api, "someone", "right").await
+        login_status(&api, "someone", "right").await
     };
     tokio::select! {
         biased;
         () = async { while flood.next().await.is_some() { refused += 1 } } => panic!("it came last"),
-        status = honest => assert_eq!(status, 200),
+        status = legitimate => assert_eq!(status, 200),
     }
     assert!(refused < 500, "{refused}");
     assert!(
-        begun.elapsed() >= Duration::from_secs(1),
+        started.elapsed() >= Duration::from_secs(1),
         "it may be a guess"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_password_that_is_tried_again_and_again_makes_no_login_late() {
-    let api = guarded(5).await;
-    assert_eq!(status(&api, "someone", "right").await, 200);
+async fn repeated_stale_password_does_not_delay_logins() {
+    let api = start_with_throttling(5).await;
+    assert_eq!(login_status(&api, "someone", "right").await, 200);
     let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
     let again = |_| access.authenticate(b"someone", b"old", peer);
     assert!(again(0).await.is_err());
     let mut flood = std::pin::pin!(join_all((0..20).map(again)));
     assert!(futures::poll!(&mut flood).is_pending());
-    let known = access.authenticate(b"someone", b"right", peer);
-    assert_eq!(known.now_or_never(), Some(Ok(())));
+    let cached = access.authenticate(b"someone", b"right", peer);
+    assert_eq!(cached.now_or_never(), Some(Ok(())));
 }
 
 /// Else a guesser could hand many in, wait until they are forgotten, and try them for nothing.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guess_that_was_never_hashed_counts_each_time() {
-    let api = guarded(20).await;
-    assert_eq!(status(&api, "someone", "right").await, 200);
+async fn unhashed_guess_counts_on_every_attempt() {
+    let api = start_with_throttling(20).await;
+    assert_eq!(login_status(&api, "someone", "right").await, 200);
     let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
     let login = |password| access.authenticate(b"someone", password, peer);
     // The second of these gets the place, and keeps it while nobody polls it.
@@ -146,8 +149,8 @@ async fn a_guess_that_was_never_hashed_counts_each_time() {
 }
 
 #[tokio::test]
-async fn a_first_login_gets_in_however_long_the_guesses_before_it_take() {
-    let api = guarded(5).await;
+async fn first_login_succeeds_however_long_earlier_guesses_take() {
+    let api = start_with_throttling(5).await;
     let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
     let guess = |n: u8| async move { access.authenticate(b"someone", &[n], peer).await };
     // Its second guess gets the place, and keeps it while nobody polls it.
@@ -162,18 +165,18 @@ async fn a_first_login_gets_in_however_long_the_guesses_before_it_take() {
     let amqp = async {
         // This client does not wait as long.
         tokio::time::sleep(Duration::from_secs(20)).await;
-        Amqp::open_as(&api.node, PEER, ["someone", "right"]).await
+        AmqpClient::open_as(&api.node, PEER, ["someone", "right"]).await
     };
-    let (http, _, ()) = tokio::join!(status(&api, "someone", "right"), amqp, time_passes);
+    let (http, _, ()) = tokio::join!(login_status(&api, "someone", "right"), amqp, time_passes);
     assert_eq!(http, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_takes_as_long_whether_there_is_a_user_or_not() {
-    let api = guarded(0).await;
+async fn refusal_time_does_not_reveal_whether_user_exists() {
+    let api = start_with_throttling(0).await;
     let without = json!({"password_hash": "", "tags": "management"});
     assert!(
-        api.from(Some("127.0.0.1:1"))
+        api.with_peer(Some("127.0.0.1:1"))
             .put("users/without", without)
             .await
             < 300
@@ -185,31 +188,31 @@ async fn a_refusal_takes_as_long_whether_there_is_a_user_or_not() {
         ("without", "wrong"),
         ("guest", "guest"),
     ];
-    let mut least = [Duration::MAX; 4];
+    let mut fastest = [Duration::MAX; 4];
     // In turns, so that whatever else this machine does holds all of them up.
     for round in 0..5 {
-        for ((user, password), least) in logins.iter().zip(&mut least) {
+        for ((user, password), fastest) in logins.iter().zip(&mut fastest) {
             // One that is known to be wrong is not checked again.
             let password = format!("{password}{}", " ".repeat(round));
-            let begun = Instant::now();
-            assert_eq!(status(&api, user, &password).await, 401);
-            *least = begun.elapsed().min(*least);
+            let started = Instant::now();
+            assert_eq!(login_status(&api, user, &password).await, 401);
+            *fastest = started.elapsed().min(*fastest);
         }
     }
-    let (shortest, longest) = (least.iter().min().unwrap(), least.iter().max().unwrap());
-    assert!(*longest < *shortest * 4, "{least:?}");
+    let (shortest, longest) = (fastest.iter().min().unwrap(), fastest.iter().max().unwrap());
+    assert!(*longest < *shortest * 4, "{fastest:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_login_ends_with_its_user_and_its_virtual_host() {
+async fn deleting_user_or_vhost_closes_connection() {
     let api = ready().await;
     for (path, reason) in [
         ("users/someone", "user 'someone' is deleted"),
         ("vhosts/%2F", "vhost '/' is deleted"),
     ] {
         allow(&api, "someone").await;
-        let mut amqp = Amqp::open_as(&api.node, PEER, ["someone", "right"]).await;
-        assert_eq!(status(&api, "someone", "right").await, 200);
+        let mut amqp = AmqpClient::open_as(&api.node, PEER, ["someone", "right"]).await;
+        assert_eq!(login_status(&api, "someone", "right").await, 200);
         // A user's other losses end nothing.
         let user = json!({"password": "another", "tags": ""});
         assert!(api.put("users/someone", user).await < 300);
@@ -217,15 +220,15 @@ async fn a_login_ends_with_its_user_and_its_virtual_host() {
         assert_eq!(api.delete(path).await, 204);
         let close = amqp.wait_for("connection.close").await;
         assert!(close.contains("320") && close.contains(reason), "{close}");
-        assert_eq!(status(&api, "someone", "right").await, 401);
+        assert_eq!(login_status(&api, "someone", "right").await, 401);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_consumer_goes_on_without_its_permission_and_the_next_request_is_refused() {
+async fn revoked_permission_keeps_consumer_but_refuses_next_request() {
     let api = ready().await;
     allow(&api, "someone").await;
-    let mut amqp = Amqp::open_as(&api.node, PEER, ["someone", "right"]).await;
+    let mut amqp = AmqpClient::open_as(&api.node, PEER, ["someone", "right"]).await;
     let queue = short("q");
     assert!(api.put("queues/%2F/q", json!({"durable": true})).await < 300);
     let consume = BasicConsume {
@@ -242,7 +245,7 @@ async fn a_consumer_goes_on_without_its_permission_and_the_next_request_is_refus
     let mut bytes = Vec::new();
     Method::from(publish).write(1, &mut bytes);
     write_content(&mut bytes, 1, 4096, CLASS_BASIC, &[0, 0], b"m");
-    let mut guest = Amqp::open(&api.node).await;
+    let mut guest = AmqpClient::open(&api.node).await;
     guest.write(&bytes).await;
     amqp.wait_for("basic.deliver").await;
     amqp.write(&bytes).await;
@@ -252,10 +255,10 @@ async fn a_consumer_goes_on_without_its_permission_and_the_next_request_is_refus
 
 /// Such a client cannot be told: what it is sent already comes first.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_user_who_does_not_read_is_cut_off() {
+async fn stalled_connection_of_deleted_user_is_dropped() {
     let api = ready().await;
     allow(&api, "someone").await;
-    let mut amqp = Amqp::open_as(&api.node, PEER, ["someone", "right"]).await;
+    let mut amqp = AmqpClient::open_as(&api.node, PEER, ["someone", "right"]).await;
     let declare = QueueDeclare {
         queue: short("q"),
         exclusive: true,
@@ -279,9 +282,9 @@ async fn a_deleted_user_who_does_not_read_is_cut_off() {
     }
     amqp.write(&bytes).await;
 
-    let shown = || async { api.get("connections").await[0].clone() };
+    let first_connection = || async { api.get("connections").await[0].clone() };
     let deadline = Instant::now() + Duration::from_secs(20);
-    while shown().await["send_pend"]
+    while first_connection().await["send_pend"]
         .as_u64()
         .is_none_or(|pending| pending == 0)
     {
@@ -289,7 +292,7 @@ async fn a_deleted_user_who_does_not_read_is_cut_off() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(api.delete("users/someone").await, 204);
-    while !shown().await.is_null() {
+    while !first_connection().await.is_null() {
         assert!(Instant::now() < deadline, "it is still there");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

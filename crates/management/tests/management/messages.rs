@@ -1,6 +1,6 @@
 //! Publishing, getting, purging and conditional deletes over the API, against a real node.
 
-use crate::common::amqp::{Amqp, short};
+use crate::common::amqp::{AmqpClient, short};
 use crate::common::{Api, ready, ready_with};
 use axum::body::{Body, Bytes};
 use axum::http::Method;
@@ -18,16 +18,16 @@ fn message(key: &str, payload: &str) -> Value {
 }
 
 async fn publish(api: &Api, path: &str, body: Value) -> Value {
-    let (status, _, answer) = api.post(path, body).await;
-    assert_eq!(status, 200, "{answer}");
-    answer
+    let (status, _, response) = api.post(path, body).await;
+    assert_eq!(status, 200, "{response}");
+    response
 }
 
 async fn get(api: &Api, queue: &str, count: u64, mode: &str) -> Vec<Value> {
     let body = json!({"count": count, "ackmode": mode, "encoding": "auto"});
-    let (status, _, answer) = api.post(&format!("queues/%2F/{queue}/get"), body).await;
-    assert_eq!(status, 200, "{answer}");
-    answer.as_array().unwrap().clone()
+    let (status, _, response) = api.post(&format!("queues/%2F/{queue}/get"), body).await;
+    assert_eq!(status, 200, "{response}");
+    response.as_array().unwrap().clone()
 }
 
 fn payloads(rows: &[Value]) -> Vec<(&str, bool)> {
@@ -37,30 +37,30 @@ fn payloads(rows: &[Value]) -> Vec<(&str, bool)> {
         .collect()
 }
 
-async fn counted(api: &Api, queue: &str) -> (u64, u64) {
+async fn message_counts(api: &Api, queue: &str) -> (u64, u64) {
     let queue = api.get(&format!("queues/%2F/{queue}")).await;
-    let of = |key: &str| queue[key].as_u64().unwrap();
-    (of("messages_ready"), of("messages_unacknowledged"))
+    let count = |key: &str| queue[key].as_u64().unwrap();
+    (count("messages_ready"), count("messages_unacknowledged"))
 }
 
-async fn reason(api: &Api, method: Method, path: &str, body: Value, expected: u16) -> String {
-    let (status, _, answer) = api.send(method, path, body.to_string()).await;
-    assert_eq!(status.as_u16(), expected, "{path} {body}: {answer}");
-    answer["reason"].as_str().unwrap().to_owned()
+async fn error_reason(api: &Api, method: Method, path: &str, body: Value, expected: u16) -> String {
+    let (status, _, response) = api.send(method, path, body.to_string()).await;
+    assert_eq!(status.as_u16(), expected, "{path} {body}: {response}");
+    response["reason"].as_str().unwrap().to_owned()
 }
 
 /// Sessions end by themselves soon after they are closed.
-async fn no_sessions(api: &Api) {
-    let until = tokio::time::Instant::now() + Duration::from_secs(10);
+async fn wait_for_no_sessions(api: &Api) {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     while api.node.session_count() > 0 {
-        assert!(tokio::time::Instant::now() < until, "sessions end");
+        assert!(tokio::time::Instant::now() < deadline, "sessions end");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Bodies of no bytes, through every type of exchange, persistent and not (A21).
 #[tokio::test(flavor = "multi_thread")]
-async fn empty_payloads() {
+async fn empty_payload_is_routed_through_every_exchange_type() {
     let api = ready().await;
     api.put("queues/%2F/q", json!({"durable": true})).await;
     for exchange in ["amq.fanout", "amq.direct", "amq.topic", "amq.headers"] {
@@ -97,14 +97,14 @@ async fn empty_payloads() {
         });
         assert_eq!(*row, expected);
     }
-    assert_eq!(counted(&api, "q").await, (0, 0));
+    assert_eq!(message_counts(&api, "q").await, (0, 0));
     let unrouted = publish(&api, DEFAULT, message("nobody", "")).await;
     assert_eq!(unrouted, json!({"routed": false}));
-    no_sessions(&api).await;
+    wait_for_no_sessions(&api).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_got_is_settled_as_asked() {
+async fn fetched_messages_are_settled_by_ackmode() {
     let api = ready().await;
     api.put("queues/%2F/dead", json!({})).await;
     let arguments = json!({"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"});
@@ -119,24 +119,24 @@ async fn what_is_got_is_settled_as_asked() {
         [("1", false), ("2", false), ("3", false)],
         "each once, though all go back"
     );
-    assert_eq!(counted(&api, "q").await, (3, 0));
+    assert_eq!(message_counts(&api, "q").await, (3, 0));
     let two = get(&api, "q", 2, "reject_requeue_true").await;
     assert_eq!(payloads(&two), [("1", true), ("2", true)]);
     let one = get(&api, "q", 1, "ack_requeue_false").await;
     assert_eq!(
-        (payloads(&one), counted(&api, "q").await),
+        (payloads(&one), message_counts(&api, "q").await),
         (vec![("1", true)], (2, 0))
     );
     let rest = get(&api, "q", 5, "reject_requeue_false").await;
     assert_eq!(payloads(&rest), [("2", true), ("3", true)]);
-    assert_eq!(counted(&api, "q").await, (0, 0));
+    assert_eq!(message_counts(&api, "q").await, (0, 0));
     assert!(get(&api, "q", 0, "ack_requeue_true").await.is_empty());
     assert!(get(&api, "q", 1, "ack_requeue_true").await.is_empty());
-    no_sessions(&api).await;
+    wait_for_no_sessions(&api).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn payloads_and_properties_come_through() {
+async fn payloads_and_properties_round_trip() {
     let api = ready().await;
     api.put("queues/%2F/q", json!({})).await;
     let large = vec![0xf0; 3 << 20];
@@ -168,28 +168,28 @@ async fn payloads_and_properties_come_through() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_get_ends_before_its_answer_is_too_large() {
+async fn get_stops_at_response_size_limit() {
     let api = ready().await;
     api.put("queues/%2F/q", json!({})).await;
     for _ in 0..3 {
         publish(&api, DEFAULT, message("q", &"x".repeat(9 << 20))).await;
     }
     assert_eq!(get(&api, "q", 3, "ack_requeue_false").await.len(), 2);
-    assert_eq!(counted(&api, "q").await, (1, 0));
+    assert_eq!(message_counts(&api, "q").await, (1, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn errors_are_amqps() {
+async fn messaging_errors_match_amqp() {
     let api = ready().await;
     api.put("queues/%2F/q", json!({})).await;
     let post = async |path: &str, body: Value, expected| {
-        reason(&api, Method::POST, path, body, expected).await
+        error_reason(&api, Method::POST, path, body, expected).await
     };
-    let got = json!({"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"});
+    let get_request = json!({"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"});
     let text = post("exchanges/%2F/none/publish", message("q", "x"), 404).await;
     assert_eq!(text, "no exchange 'none' in vhost '/'");
     post("exchanges/none/amq.direct/publish", message("q", "x"), 404).await;
-    let text = post("queues/%2F/none/get", got.clone(), 404).await;
+    let text = post("queues/%2F/none/get", get_request.clone(), 404).await;
     assert_eq!(text, "no queue 'none' in vhost '/'");
     let mut bad = message("q", "x");
     bad["properties"] = json!({"user_id": "somebody"});
@@ -212,7 +212,7 @@ async fn errors_are_amqps() {
         );
     }
     for key in ["count", "ackmode", "encoding"] {
-        let mut body = got.clone();
+        let mut body = get_request.clone();
         body.as_object_mut().unwrap().remove(key);
         assert_eq!(
             post("queues/%2F/q/get", body, 400).await,
@@ -225,7 +225,7 @@ async fn errors_are_amqps() {
     let text = post(DEFAULT, message("q", &"x".repeat(limit + 1)), 400).await;
     assert!(text.contains("larger than configured max size"), "{text}");
     post(DEFAULT, message("q", &"x".repeat(32 << 20)), 413).await;
-    reason(
+    error_reason(
         &api,
         Method::DELETE,
         "queues/%2F/none/contents",
@@ -233,13 +233,13 @@ async fn errors_are_amqps() {
         404,
     )
     .await;
-    assert_eq!(counted(&api, "q").await, (0, 0));
-    no_sessions(&api).await;
+    assert_eq!(message_counts(&api, "q").await, (0, 0));
+    wait_for_no_sessions(&api).await;
 }
 
 /// It takes the tag `management` and AMQP's permissions, not more.
 #[tokio::test(flavor = "multi_thread")]
-async fn users_may_what_amqp_lets_them() {
+async fn http_messaging_enforces_amqp_permissions() {
     let api = ready().await;
     for name in ["q", "mine"] {
         api.put(&format!("queues/%2F/{name}"), json!({})).await;
@@ -252,43 +252,52 @@ async fn users_may_what_amqp_lets_them() {
         .await;
     let permission = json!({"configure": "", "write": "amq.default|amq.direct", "read": "mine"});
     assert_eq!(api.put("permissions/%2F/u", permission).await, 201);
-    let u = api.user("u", "p").from(Some("192.0.2.1:7"));
+    let u = api.user("u", "p").with_peer(Some("192.0.2.1:7"));
     publish(&u, DEFAULT, message("mine", "x")).await;
     publish(&u, DEFAULT, message("q", "x")).await;
     assert_eq!(
         payloads(&get(&u, "mine", 1, "ack_requeue_true").await),
         [("x", false)]
     );
-    let asked = json!({"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"});
+    let get_request = json!({"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"});
     let refused = async |api: &Api, method, path: &str, body: &Value| {
-        reason(api, method, path, body.clone(), 401).await
+        error_reason(api, method, path, body.clone(), 401).await
     };
-    let text = refused(&u, Method::POST, "queues/%2F/q/get", &asked).await;
+    let text = refused(&u, Method::POST, "queues/%2F/q/get", &get_request).await;
     assert!(text.contains("queue 'q' in vhost '/'"), "{text}");
     let x = message("q", "x");
     refused(&u, Method::POST, "exchanges/%2F/amq.topic/publish", &x).await;
     refused(&u, Method::DELETE, "queues/%2F/q/contents", &json!(null)).await;
     assert_eq!(u.delete("queues/%2F/mine/contents").await, 204);
-    let text = refused(&u, Method::DELETE, "queues/%2F/mine?if-empty=true", &asked).await;
+    let text = refused(
+        &u,
+        Method::DELETE,
+        "queues/%2F/mine?if-empty=true",
+        &get_request,
+    )
+    .await;
     assert!(text.contains("queue 'mine' in vhost '/'"), "{text}");
     let m = api.user("m", "p");
-    reason(&m, Method::POST, DEFAULT, x.clone(), 404).await;
+    error_reason(&m, Method::POST, DEFAULT, x.clone(), 404).await;
     for other in [
         api.user("none", "p"),
         api.user("guest", "wrong"),
         api.authorized(None),
-        api.from(None),
+        api.with_peer(None),
     ] {
         refused(&other, Method::POST, DEFAULT, &x).await;
     }
     assert_eq!(
-        (counted(&api, "q").await, counted(&api, "mine").await),
+        (
+            message_counts(&api, "q").await,
+            message_counts(&api, "mine").await
+        ),
         ((1, 0), (0, 0))
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queues_are_deleted_if_empty_and_unused() {
+async fn conditional_delete_requires_empty_and_unused_queue() {
     let api = ready().await;
     for name in ["q", "other"] {
         api.put(&format!("queues/%2F/{name}"), json!({})).await;
@@ -296,11 +305,11 @@ async fn queues_are_deleted_if_empty_and_unused() {
     publish(&api, DEFAULT, message("q", "x")).await;
     let refused = async |condition: &str| {
         let path = format!("queues/%2F/q?{condition}=true");
-        reason(&api, Method::DELETE, &path, json!(null), 400).await
+        error_reason(&api, Method::DELETE, &path, json!(null), 400).await
     };
     assert!(refused("if-empty").await.contains("not empty"));
     assert_eq!(api.delete("queues/%2F/q/contents").await, 204);
-    let mut amqp = Amqp::open(&api.node).await;
+    let mut amqp = AmqpClient::open(&api.node).await;
     let consume = BasicConsume {
         queue: short("q"),
         consumer_tag: short("c"),
@@ -324,7 +333,7 @@ async fn queues_are_deleted_if_empty_and_unused() {
     };
     amqp.call(declare, "queue.declare-ok").await;
     for path in ["queues/%2F/mine/contents", "queues/%2F/mine?if-empty=true"] {
-        let text = reason(&api, Method::DELETE, path, json!(null), 400).await;
+        let text = error_reason(&api, Method::DELETE, path, json!(null), 400).await;
         assert!(text.contains("exclusive access to locked queue"), "{text}");
     }
     let delete = QueueDelete {
@@ -344,11 +353,11 @@ async fn publishes_are_refused_while_publishers_are_blocked() {
     .await;
     api.put("queues/%2F/q", json!({})).await;
     publish(&api, DEFAULT, message("q", &"x".repeat(2000))).await;
-    assert!(api.node.alarms().alarm());
-    let text = reason(&api, Method::POST, DEFAULT, message("q", "y"), 503).await;
+    assert!(api.node.alarms().is_active());
+    let text = error_reason(&api, Method::POST, DEFAULT, message("q", "y"), 503).await;
     assert!(text.contains("low on memory"), "{text}");
     assert_eq!(get(&api, "q", 1, "ack_requeue_false").await.len(), 1);
-    no_sessions(&api).await;
+    wait_for_no_sessions(&api).await;
     publish(&api, DEFAULT, message("q", "z")).await;
     let rest = get(&api, "q", 5, "ack_requeue_false").await;
     assert_eq!(
@@ -359,7 +368,7 @@ async fn publishes_are_refused_while_publishers_are_blocked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_are_bounded() {
+async fn session_limit_is_enforced() {
     let api = ready().await;
     api.put("queues/%2F/q", json!({})).await;
     let path = "queues/%2F/q/get";
@@ -375,26 +384,29 @@ async fn sessions_are_bounded() {
             }
         });
     }
-    let asked = json!({"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"});
-    let answers = async |expected: u16| {
-        let until = tokio::time::Instant::now() + Duration::from_secs(10);
+    let get_request = json!({"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"});
+    let wait_for_status = async |expected: u16| {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
         loop {
-            let (status, _, answer) = api.post(path, asked.clone()).await;
+            let (status, _, response) = api.post(path, get_request.clone()).await;
             if status == expected {
-                return answer;
+                return response;
             }
-            assert!(tokio::time::Instant::now() < until, "{status}: {answer}");
+            assert!(
+                tokio::time::Instant::now() < deadline,
+                "{status}: {response}"
+            );
         }
     };
-    let reason = answers(503).await["reason"].to_string();
+    let reason = wait_for_status(503).await["reason"].to_string();
     assert!(reason.contains("64 sessions"), "{reason}");
     slow.shutdown().await;
-    assert_eq!(answers(200).await, json!([]));
+    assert_eq!(wait_for_status(200).await, json!([]));
 }
 
 /// Each queue that a message goes to asks for write permission, where that is configured.
 #[tokio::test(flavor = "multi_thread")]
-async fn queues_without_write_permission_are_left_out_if_that_is_asked_for() {
+async fn queue_write_checks_skip_queues_without_permission() {
     for queue_write_checks in [false, true] {
         let api = ready_with(Settings {
             queue_write_checks,
@@ -412,8 +424,8 @@ async fn queues_without_write_permission_are_left_out_if_that_is_asked_for() {
         api.put("permissions/%2F/writer", permission).await;
         let writer = api.user("writer", "w");
         for (key, routed) in [("open", true), ("closed", !queue_write_checks)] {
-            let answer = publish(&writer, DEFAULT, message(key, "x")).await;
-            assert_eq!(answer["routed"], routed, "{key} {queue_write_checks}");
+            let response = publish(&writer, DEFAULT, message(key, "x")).await;
+            assert_eq!(response["routed"], routed, "{key} {queue_write_checks}");
         }
         for (api, user, key, error, left_out) in [
             (&api, "writer", "closed", json!(null), queue_write_checks),
@@ -449,6 +461,6 @@ async fn queues_without_write_permission_are_left_out_if_that_is_asked_for() {
         );
         let denied = u64::from(queue_write_checks);
         assert_eq!(api.node.queue_writes_denied(), denied);
-        assert_eq!(counted(&api, "closed").await, (1 - denied, 0));
+        assert_eq!(message_counts(&api, "closed").await, (1 - denied, 0));
     }
 }

@@ -1,6 +1,6 @@
 //! `/metrics` against a real node.
 
-use crate::common::amqp::Amqp;
+use crate::common::amqp::AmqpClient;
 use crate::common::{ready, ready_with};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ const HEARTBEAT: [u8; 8] = [8, 0, 0, 0, 0, 0, 0, 0xce];
 
 /// Samples by name and labels; each name must have been introduced, once.
 fn samples(text: &str) -> BTreeMap<String, f64> {
-    let (mut all, mut known) = (BTreeMap::new(), Vec::new());
+    let (mut all, mut families) = (BTreeMap::new(), Vec::new());
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, kind) = rest.split_once(' ').unwrap();
@@ -20,13 +20,13 @@ fn samples(text: &str) -> BTreeMap<String, f64> {
                 ["gauge", "counter", "histogram", "untyped"].contains(&kind),
                 "{line}"
             );
-            assert!(!known.contains(&name), "{name} is introduced twice");
+            assert!(!families.contains(&name), "{name} is introduced twice");
             assert_eq!(name.ends_with("_total"), kind == "counter", "{line}");
-            known.push(name);
+            families.push(name);
         } else if !line.starts_with("# HELP ") {
             let (series, value) = line.rsplit_once(' ').unwrap();
             let name = series.split('{').next().unwrap();
-            let family = *known.last().unwrap();
+            let family = *families.last().unwrap();
             let part = name.strip_prefix(family);
             assert!(
                 part.is_some_and(|part| ["", "_bucket", "_sum", "_count"].contains(&part)),
@@ -40,18 +40,18 @@ fn samples(text: &str) -> BTreeMap<String, f64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_tells_its_numbers_to_everybody() {
+async fn metrics_report_node_activity_without_login() {
     let api = ready().await;
-    let nobody = api.authorized(None);
-    let before = samples(&nobody.text("/metrics").await);
+    let anonymous = api.authorized(None);
+    let before = samples(&anonymous.text("/metrics").await);
     assert_eq!(before["rabbitmq_connections"], 0.0);
-    let _amqp = Amqp::open(&api.node).await;
+    let _amqp = AmqpClient::open(&api.node).await;
     assert_eq!(api.put("queues/%2F/q", json!({"durable": true})).await, 201);
     for key in ["q", "q", "nowhere"] {
         // This counts as a connection, and the publish as none.
-        let mut passing = Amqp::open(&api.node).await;
-        passing.write(&HEARTBEAT.repeat(25)).await;
-        passing
+        let mut short_lived = AmqpClient::open(&api.node).await;
+        short_lived.write(&HEARTBEAT.repeat(25)).await;
+        short_lived
             .call(ConfirmSelect { no_wait: false }, "confirm.select-ok")
             .await;
         let publish = json!({"properties": {}, "routing_key": key, "payload": "x", "payload_encoding": "string"});
@@ -60,7 +60,7 @@ async fn a_node_tells_its_numbers_to_everybody() {
     }
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     let found = loop {
-        let found = samples(&nobody.text("/metrics").await);
+        let found = samples(&anonymous.text("/metrics").await);
         // Sessions end in their own time, and shards hear of their leaders in theirs.
         let expected = [
             ("rabbitmq_connections", 1.0),
@@ -140,7 +140,7 @@ async fn a_node_tells_its_numbers_to_everybody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn single_queues_are_told_if_that_is_asked_for_and_not_too_many() {
+async fn per_object_metrics_are_opt_in_and_limited() {
     let api = ready().await;
     let (status, _) = api.raw("/metrics/per-object").await;
     assert_eq!(status, 404, "off unless it is configured");

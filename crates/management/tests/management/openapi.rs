@@ -7,13 +7,13 @@ type Operations = BTreeSet<(String, String)>;
 
 /// The router's operations. It shows them only in its form for debugging: paths under numbers, and
 /// for each number the methods that it tells to a client that uses another.
-fn routed(router: &axum::Router) -> Operations {
-    let shown = format!("{router:?}");
-    let (shown, _) = shown.split_once(", fallback_router: ").unwrap();
+fn router_operations(router: &axum::Router) -> Operations {
+    let debug_output = format!("{router:?}");
+    let (debug_output, _) = debug_output.split_once(", fallback_router: ").unwrap();
     let methods =
         regex::Regex::new(r#"RouteId\((\d+)\): [^"]*allow_header: Bytes\(b"([A-Z,]+)"\)"#).unwrap();
     let methods: BTreeMap<&str, &str> = methods
-        .captures_iter(shown)
+        .captures_iter(debug_output)
         .map(|found| {
             (
                 found.get(1).unwrap().as_str(),
@@ -23,7 +23,7 @@ fn routed(router: &axum::Router) -> Operations {
         .collect();
     let paths = regex::Regex::new(r#"RouteId\((\d+)\): "([^"]+)""#).unwrap();
     let mut operations = Operations::new();
-    for found in paths.captures_iter(shown) {
+    for found in paths.captures_iter(debug_output) {
         // A name that takes the rest of a path is a name like any other in OpenAPI.
         let path = found[2].replace("{*", "{");
         // The page for people is no part of the API.
@@ -41,10 +41,10 @@ fn routed(router: &axum::Router) -> Operations {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_described_is_what_there_is() {
+async fn openapi_document_matches_router() {
     let api = ready().await.authorized(None);
     let document = api.get("openapi.json").await;
-    let mut described = Operations::new();
+    let mut documented = Operations::new();
     for (path, item) in document["paths"].as_object().unwrap() {
         for method in item
             .as_object()
@@ -52,13 +52,13 @@ async fn what_is_described_is_what_there_is() {
             .keys()
             .filter(|key| *key != "parameters")
         {
-            described.insert((method.clone(), path.clone()));
+            documented.insert((method.clone(), path.clone()));
         }
     }
-    let routed = routed(&warren_management::router(api.node.clone()));
+    let routed = router_operations(&warren_management::router(api.node.clone()));
     assert!(routed.len() > 100, "{routed:?}");
-    let undescribed: Vec<_> = routed.difference(&described).collect();
-    assert!(undescribed.is_empty(), "not described: {undescribed:?}");
-    let unrouted: Vec<_> = described.difference(&routed).collect();
+    let undocumented: Vec<_> = routed.difference(&documented).collect();
+    assert!(undocumented.is_empty(), "not described: {undocumented:?}");
+    let unrouted: Vec<_> = documented.difference(&routed).collect();
     assert!(unrouted.is_empty(), "not there: {unrouted:?}");
 }

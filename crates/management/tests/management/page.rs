@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 async fn with_token(api: &Api, query: &str) -> Api {
-    let (status, _, answer) = api.post(&format!("session{query}"), json!({})).await;
-    assert_eq!(status, 200, "{answer}");
-    let token = answer["token"].as_str().unwrap();
+    let (status, _, response) = api.post(&format!("session{query}"), json!({})).await;
+    assert_eq!(status, 200, "{response}");
+    let token = response["token"].as_str().unwrap();
     api.authorized(Some(&format!("Bearer {token}")))
 }
 
@@ -23,26 +23,29 @@ async fn status(api: &Api) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_files_of_the_page_are_served() {
+async fn only_embedded_ui_files_are_served() {
     let api = ready().await.authorized(None);
     let page = api.text("/").await;
-    for said in ["web/app.js", "api/openapi.json", "warrenctl cluster status"] {
-        assert!(page.contains(said), "{page}");
+    for expected in ["web/app.js", "api/openapi.json", "warrenctl cluster status"] {
+        assert!(page.contains(expected), "{page}");
     }
     assert_eq!(api.raw("/web/app.js").await.0, 200);
     assert_eq!(api.raw("/web/../Cargo.toml").await.0, 404);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_login_ends_by_logout_by_time_and_with_its_password() {
+async fn token_ends_on_logout_expiry_and_password_change() {
     let guest = ready().await;
     let user = manager(&guest, "old").await;
-    let (left, other) = (with_token(&user, "").await, with_token(&user, "").await);
-    assert_eq!(left.get("session").await["name"], "m");
-    assert_eq!(left.delete("session").await, 204);
+    let (logged_out, other) = (with_token(&user, "").await, with_token(&user, "").await);
+    assert_eq!(logged_out.get("session").await["name"], "m");
+    assert_eq!(logged_out.delete("session").await, 204);
     let brief = with_token(&user, "?seconds=1").await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!((status(&left).await, status(&brief).await), (401, 401));
+    assert_eq!(
+        (status(&logged_out).await, status(&brief).await),
+        (401, 401)
+    );
     assert_eq!(status(&other).await, 200);
     manager(&guest, "new").await;
     assert_eq!(status(&other).await, 401);
@@ -52,17 +55,17 @@ async fn a_login_ends_by_logout_by_time_and_with_its_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_gives_no_more_than_its_password_did() {
+async fn token_grants_no_more_than_password() {
     let guest = ready().await;
     let first = with_token(&guest, "").await;
     assert_eq!(first.post("session", json!({})).await.0, 401);
     assert_eq!(guest.post("session?seconds=28801", json!({})).await.0, 400);
-    assert_eq!(status(&first.from(None)).await, 401, "guest is local");
+    assert_eq!(status(&first.with_peer(None)).await, 401, "guest is local");
     for _ in 0..64 {
         assert_eq!(status(&first).await, 200);
         with_token(&guest, "").await;
     }
-    let script = first.with("x-requested-with", "page");
+    let script = first.with_header("x-requested-with", "page");
     let (status, headers, _) = script.send(Method::GET, "session", "").await;
     assert_eq!(status, 401, "a user's tokens are bounded");
     assert!(
@@ -73,7 +76,7 @@ async fn a_token_gives_no_more_than_its_password_did() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_has_only_what_the_user_may_see() {
+async fn history_is_limited_to_accessible_vhosts() {
     let guest = ready().await;
     let outsider = manager(&guest, "p").await;
     guest.put("queues/%2F/q", json!({})).await;
@@ -83,11 +86,11 @@ async fn history_has_only_what_the_user_may_see() {
         .post("exchanges/%2F/amq.default/publish", message)
         .await;
     let node = guest.node.clone();
-    tokio::spawn(async move { node.operators().record_history().await });
+    tokio::spawn(async move { node.admin().record_history().await });
     let sampled = async {
         while guest
             .node
-            .operators()
+            .admin()
             .history()
             .iter()
             .all(|sample| sample.partial)
@@ -103,14 +106,17 @@ async fn history_has_only_what_the_user_may_see() {
         assert_eq!(history["samples"][0]["ready"], 1, "{query}");
         assert_eq!(history["busiest"][0]["name"], "q", "{query}");
     }
-    let seen = outsider.get("history").await;
-    assert_eq!(seen["samples"][0]["ready"], 0);
-    assert_eq!((&seen["busiest"], &seen["loads"]), (&json!([]), &json!({})));
+    let visible = outsider.get("history").await;
+    assert_eq!(visible["samples"][0]["ready"], 0);
+    assert_eq!(
+        (&visible["busiest"], &visible["loads"]),
+        (&json!([]), &json!({}))
+    );
     assert_eq!(outsider.try_get("history?vhost=/&queue=q").await.0, 404);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_preview_says_what_saving_does() {
+async fn policy_preview_matches_saved_result() {
     let api = ready().await;
     for queue in ["a1", "a2", "b"] {
         api.put(&format!("queues/%2F/{queue}"), json!({})).await;
@@ -137,7 +143,7 @@ async fn a_preview_says_what_saving_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_loss_of_the_only_node_leaves_no_leader() {
+async fn what_if_loss_of_only_node_leaves_no_leader() {
     let api = ready().await;
     api.put("queues/%2F/q", json!({})).await;
     let after = api.get("ring/what-if/node1").await;

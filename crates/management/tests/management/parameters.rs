@@ -4,7 +4,7 @@ use crate::common::ready;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn parameters_are_set_shown_and_taken_away() {
+async fn parameters_can_be_set_listed_and_deleted() {
     let api = ready().await;
     assert_eq!(api.get("parameters").await, json!([]));
     assert_eq!(api.put("vhosts/v", json!({})).await, 201);
@@ -22,7 +22,7 @@ async fn parameters_are_set_shown_and_taken_away() {
     assert_eq!(api.get("parameters").await.as_array().unwrap().len(), 2);
     assert_eq!(api.put(path, json!({"value": {}})).await, 204);
     assert_eq!(api.get(path).await["value"], json!({}));
-    let reason = api.refused(path, json!({})).await;
+    let reason = api.put_expecting_400(path, json!({})).await;
     assert!(reason.contains("key_missing: value"), "{reason}");
     assert_eq!(
         api.put("parameters/shovel/none/n", json!({"value": 1}))
@@ -37,7 +37,7 @@ async fn parameters_are_set_shown_and_taken_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operator_policies_and_limits_are_parameters_too() {
+async fn operator_policies_and_limits_are_accessible_as_parameters() {
     let api = ready().await;
     let value = json!({"pattern": ".*", "apply-to": "queues", "definition": {"max-length": 5}});
     let operator = "parameters/operator_policy/%2F/o";
@@ -57,10 +57,10 @@ async fn operator_policies_and_limits_are_parameters_too() {
         json!({"vhost": "/", "component": "vhost-limits", "name": "limits", "value": {"max-queues": 3}})
     );
     let reason = api
-        .refused("parameters/policy/%2F/p", json!({"value": value}))
+        .put_expecting_400("parameters/policy/%2F/p", json!({"value": value}))
         .await;
     assert!(reason.contains("/api/policies"), "{reason}");
-    api.refused(operator, json!({"value": 1})).await;
+    api.put_expecting_400(operator, json!({"value": 1})).await;
     for path in [operator, limits] {
         assert_eq!(api.delete(path).await, 204);
     }
@@ -93,9 +93,9 @@ async fn policymakers_set_parameters_where_they_have_permissions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn they_are_exported_and_imported() {
+async fn parameters_are_exported_and_imported() {
     let api = ready().await;
-    let given = json!({
+    let definitions = json!({
         "vhosts": [{"name": "v"}],
         "parameters": [
             {"vhost": "v", "component": "operator_policy", "name": "o", "value": {"pattern": "", "apply-to": "all", "definition": {"expires": 1}, "priority": 0}},
@@ -103,10 +103,10 @@ async fn they_are_exported_and_imported() {
             {"vhost": "v", "component": "shovel", "name": "s", "value": {"a": [1, null]}},
         ],
     });
-    let (status, _, answer) = api.post("definitions", given.clone()).await;
-    assert_eq!(status, 204, "{answer}");
+    let (status, _, response) = api.post("definitions", definitions.clone()).await;
+    assert_eq!(status, 204, "{response}");
     let exported = api.get("definitions").await;
-    assert_eq!(exported["parameters"], given["parameters"]);
+    assert_eq!(exported["parameters"], definitions["parameters"]);
     assert_eq!(api.post("definitions", exported).await.0, 204);
     let one = json!({"parameters": [{"component": "shovel", "name": "t", "value": 1}]});
     assert_eq!(api.post("definitions/v", one).await.0, 204);
@@ -119,9 +119,9 @@ async fn they_are_exported_and_imported() {
         4
     );
     let bad = json!({"vhosts": [{"name": "w"}], "parameters": [{"vhost": "none", "component": "c", "name": "n", "value": 1}]});
-    let (status, _, answer) = api.post("definitions", bad).await;
+    let (status, _, response) = api.post("definitions", bad).await;
     assert_eq!(status, 400);
-    let reason = answer["reason"].as_str().unwrap();
+    let reason = response["reason"].as_str().unwrap();
     assert!(
         reason.contains("parameter 'n' of component 'c'"),
         "{reason}"

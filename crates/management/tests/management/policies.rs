@@ -4,27 +4,27 @@ use crate::common::{Api, ready};
 use axum::http::Method;
 use serde_json::{Value, json};
 
-fn lost() -> Value {
+fn alternate_exchange_policy() -> Value {
     json!({"pattern": "^x", "apply-to": "exchanges", "definition": {"alternate-exchange": "amq.fanout"}})
 }
 
 async fn routed(api: &Api) -> Value {
     let publish =
         json!({"properties": {}, "routing_key": "k", "payload": "x", "payload_encoding": "string"});
-    let (status, _, answer) = api.post("exchanges/%2F/x1/publish", publish).await;
-    assert_eq!(status, 200, "{answer}");
-    answer["routed"].clone()
+    let (status, _, response) = api.post("exchanges/%2F/x1/publish", publish).await;
+    assert_eq!(status, 200, "{response}");
+    response["routed"].clone()
 }
 
 /// The same as an import's report says, at each put, whether the thing is new or not.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_no_effect_is_told_to_who_declares_it() {
+async fn put_reports_keys_without_effect_in_header() {
     let api = ready().await;
     let arguments = |arguments: Value| json!({"durable": true, "arguments": arguments});
     let hashing = |arguments: Value| json!({"type": "x-consistent-hash", "arguments": arguments});
     let policy = |definition: Value| json!({"pattern": "^q", "definition": definition});
     let misspelt = json!({"x-queue-type": "quorum", "x-max-length": 3, "x-max-lenght": 3, "x-a,ü": 1, "mine": 1});
-    for (path, body, told) in [
+    for (path, body, expected_header) in [
         (
             "queues/%2F/q",
             arguments(misspelt),
@@ -77,13 +77,17 @@ async fn what_has_no_effect_is_told_to_who_declares_it() {
             let (status, headers, _) = api.send(Method::PUT, path, body.to_string()).await;
             assert_eq!(status, expected, "{path}");
             let header = headers.get("warren-without-effect");
-            assert_eq!(header.map(|value| value.to_str().unwrap()), told, "{path}");
+            assert_eq!(
+                header.map(|value| value.to_str().unwrap()),
+                expected_header,
+                "{path}"
+            );
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_policy_is_made_shown_applied_and_taken_away() {
+async fn policy_is_created_listed_applied_and_deleted() {
     let api = ready().await;
     assert_eq!(api.get("policies").await, json!([]));
     assert_eq!(
@@ -95,7 +99,11 @@ async fn a_policy_is_made_shown_applied_and_taken_away() {
     assert_eq!(status, 201);
     assert_eq!(routed(&api).await, false);
 
-    assert_eq!(api.put("policies/%2F/lost", lost()).await, 201);
+    assert_eq!(
+        api.put("policies/%2F/lost", alternate_exchange_policy())
+            .await,
+        201
+    );
     assert_eq!(routed(&api).await, true, "it applies at once");
     let policy = json!({
         "vhost": "/", "name": "lost", "pattern": "^x", "apply-to": "exchanges", "definition": {"alternate-exchange": "amq.fanout"}, "priority": 0
@@ -126,7 +134,7 @@ async fn a_policy_is_made_shown_applied_and_taken_away() {
     let explained = api.get("routing/explain?exchange=x1&key=k").await;
     assert_eq!(explained["steps"][0]["alternate"], "amq.fanout");
 
-    let mut other = lost();
+    let mut other = alternate_exchange_policy();
     other["pattern"] = json!("^y");
     assert_eq!(api.put("policies/%2F/lost", other).await, 204);
     assert_eq!(routed(&api).await, false);
@@ -137,7 +145,7 @@ async fn a_policy_is_made_shown_applied_and_taken_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operators_bound_what_queues_get() {
+async fn operator_policy_caps_policy_values() {
     let api = ready().await;
     assert_eq!(api.put("queues/%2F/q", json!({"durable": true})).await, 201);
     let policy = json!({"pattern": ".*", "apply-to": "queues", "definition": {"max-length": 10, "expires": 900_000}, "priority": 1});
@@ -170,11 +178,11 @@ async fn operators_bound_what_queues_get() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_makes_no_sense_is_refused() {
+async fn invalid_policy_is_rejected() {
     let api = ready().await;
     let before = api.get("routing/digest").await;
     let with = |field: &str, value: Value| {
-        let mut body = lost();
+        let mut body = alternate_exchange_policy();
         body[field] = value;
         body
     };
@@ -197,17 +205,23 @@ async fn what_makes_no_sense_is_refused() {
             "alternate-exchange",
         ),
     ] {
-        let found = api.refused("policies/%2F/p", body.clone()).await;
+        let found = api.put_expecting_400("policies/%2F/p", body.clone()).await;
         assert!(found.contains(reason), "{body}: {found}");
     }
-    let found = api.refused("operator-policies/%2F/p", lost()).await;
+    let found = api
+        .put_expecting_400("operator-policies/%2F/p", alternate_exchange_policy())
+        .await;
     assert!(found.contains("operator policy"), "{found}");
-    assert_eq!(api.put("policies/none/p", lost()).await, 404);
+    assert_eq!(
+        api.put("policies/none/p", alternate_exchange_policy())
+            .await,
+        404
+    );
     assert_eq!(before, api.get("routing/digest").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn policymakers_make_policies_where_they_have_permissions() {
+async fn policymakers_manage_policies_only_in_permitted_vhosts() {
     let api = ready().await;
     for (name, tag) in [
         ("p", "policymaker"),
@@ -221,27 +235,45 @@ async fn policymakers_make_policies_where_they_have_permissions() {
     }
     assert_eq!(api.put("vhosts/v", json!({})).await, 201);
     let [policymaker, manager, monitor] = ["p", "m", "w"].map(|name| api.user(name, "p"));
-    assert_eq!(policymaker.put("policies/%2F/a", lost()).await, 201);
-    assert_eq!(policymaker.put("policies/v/a", lost()).await, 404);
+    assert_eq!(
+        policymaker
+            .put("policies/%2F/a", alternate_exchange_policy())
+            .await,
+        201
+    );
+    assert_eq!(
+        policymaker
+            .put("policies/v/a", alternate_exchange_policy())
+            .await,
+        404
+    );
     let bound = json!({"pattern": "q", "definition": {"max-length": 100}});
-    for who in [&policymaker, &manager, &monitor] {
-        assert_eq!(who.put("operator-policies/%2F/o", bound.clone()).await, 401);
-        assert_eq!(who.get("policies/%2F/a").await["name"], "a");
-    }
-    for who in [&manager, &monitor, &api.authorized(None)] {
-        assert_eq!(who.put("policies/%2F/b", lost()).await, 401);
-        assert_eq!(who.delete("policies/%2F/a").await, 401);
+    for client in [&policymaker, &manager, &monitor] {
         assert_eq!(
-            who.put("global-parameters/g", json!({"value": 1})).await,
+            client.put("operator-policies/%2F/o", bound.clone()).await,
             401
         );
-        assert_eq!(who.try_get("global-parameters").await.0, 401);
+        assert_eq!(client.get("policies/%2F/a").await["name"], "a");
+    }
+    for client in [&manager, &monitor, &api.authorized(None)] {
+        assert_eq!(
+            client
+                .put("policies/%2F/b", alternate_exchange_policy())
+                .await,
+            401
+        );
+        assert_eq!(client.delete("policies/%2F/a").await, 401);
+        assert_eq!(
+            client.put("global-parameters/g", json!({"value": 1})).await,
+            401
+        );
+        assert_eq!(client.try_get("global-parameters").await.0, 401);
     }
     assert_eq!(policymaker.delete("policies/%2F/a").await, 204);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn global_parameters_are_kept() {
+async fn global_parameters_can_be_set_listed_and_deleted() {
     let api = ready().await;
     let value = json!({"value": {"team": "orders", "n": [1, 2]}});
     assert_eq!(api.put("global-parameters/owner", value.clone()).await, 201);
@@ -249,17 +281,21 @@ async fn global_parameters_are_kept() {
     let row = json!({"name": "owner", "value": value["value"]});
     assert_eq!(api.get("global-parameters/owner").await, row);
     assert_eq!(api.get("global-parameters").await, json!([row]));
-    api.refused("global-parameters/x", json!({})).await;
+    api.put_expecting_400("global-parameters/x", json!({}))
+        .await;
     assert_eq!(api.delete("global-parameters/owner").await, 204);
     assert_eq!(api.delete("global-parameters/owner").await, 404);
     assert_eq!(api.try_get("global-parameters/owner").await.0, 404);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn policies_go_out_and_come_back() {
+async fn policies_round_trip_through_export() {
     let api = ready().await;
     assert_eq!(api.put("vhosts/v", json!({})).await, 201);
-    assert_eq!(api.put("policies/v/p", lost()).await, 201);
+    assert_eq!(
+        api.put("policies/v/p", alternate_exchange_policy()).await,
+        201
+    );
     let bound = json!({"pattern": "q", "apply-to": "queues", "priority": -3, "definition": {"max-length": 100}});
     assert_eq!(api.put("operator-policies/v/o", bound).await, 201);
     assert_eq!(
@@ -287,13 +323,13 @@ async fn policies_go_out_and_come_back() {
     ] {
         assert_eq!(api.delete(path).await, 204);
     }
-    let (status, _, answer) = api.post("definitions", export).await;
-    assert_eq!(status, 204, "{answer}");
+    let (status, _, response) = api.post("definitions", export).await;
+    assert_eq!(status, 204, "{response}");
     assert_eq!(api.get("routing/digest").await["digest"], before);
 
     assert_eq!(api.delete("policies/v/p").await, 204);
-    let (status, _, answer) = api.post("definitions/v", of_vhost).await;
-    assert_eq!(status, 204, "{answer}");
+    let (status, _, response) = api.post("definitions/v", of_vhost).await;
+    assert_eq!(status, 204, "{response}");
     assert_eq!(api.get("policies/v/p").await["pattern"], "^x");
     for bad in [
         json!({"policies": [{"vhost": "v", "name": "b", "pattern": "(", "definition": {"max-length": 1}}]}),
@@ -301,13 +337,13 @@ async fn policies_go_out_and_come_back() {
         json!({"parameters": [{"vhost": "v", "component": "operator_policy", "name": "b", "value": 5}]}),
         json!({"parameters": [{"vhost": "v", "component": "policy", "name": "b", "value": {}}]}),
     ] {
-        let (status, _, answer) = api.post("definitions", bad.clone()).await;
-        assert_eq!(status, 400, "{bad}: {answer}");
+        let (status, _, response) = api.post("definitions", bad.clone()).await;
+        assert_eq!(status, 400, "{bad}: {response}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn topic_permissions_decide_which_keys_a_user_may_use() {
+async fn topic_permissions_restrict_routing_keys() {
     let api = ready().await;
     let user = json!({"password": "p", "tags": "management"});
     assert_eq!(api.put("users/u.x", user).await, 201);
@@ -355,8 +391,9 @@ async fn topic_permissions_decide_which_keys_a_user_may_use() {
     );
     assert_eq!(api.put("topic-permissions/none/u.x", permission).await, 404);
     let bad = json!({"exchange": "amq.topic", "write": "(", "read": ""});
-    api.refused(path, bad).await;
-    api.refused(path, json!({"write": "", "read": ""})).await;
+    api.put_expecting_400(path, bad).await;
+    api.put_expecting_400(path, json!({"write": "", "read": ""}))
+        .await;
 
     assert_eq!(api.delete(&format!("{path}?exchange=other")).await, 204);
     assert_eq!(publish("amq.topic", "k").await, 401);

@@ -1,6 +1,6 @@
 //! A user's right to publish, with all that decides it changed over HTTP.
 
-use crate::common::amqp::{Amqp, short};
+use crate::common::amqp::{AmqpClient, short};
 use crate::common::ready;
 use serde_json::json;
 use warren_protocol::{
@@ -30,7 +30,7 @@ fn publish(header: &str, [key, copy]: [&str; 2]) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn topic_permissions_hold_for_every_key_of_a_message() {
+async fn topic_permissions_apply_to_cc_and_bcc_keys() {
     let api = ready().await;
     let permit = |write: &str| {
         let permission = json!({"exchange": "amq.topic", "write": write, "read": ".*"});
@@ -39,7 +39,7 @@ async fn topic_permissions_hold_for_every_key_of_a_message() {
     };
     assert!(permit(r"^mine\.").await < 300);
     for header in ["CC", "BCC"] {
-        let mut amqp = Amqp::open(&api.node).await;
+        let mut amqp = AmqpClient::open(&api.node).await;
         amqp.call(ConfirmSelect { no_wait: false }, "confirm.select-ok")
             .await;
         for _ in 0..2 {
@@ -52,7 +52,7 @@ async fn topic_permissions_hold_for_every_key_of_a_message() {
     }
 
     // A route that is remembered does not outlive the permission that it was found with.
-    let mut amqp = Amqp::open(&api.node).await;
+    let mut amqp = AmqpClient::open(&api.node).await;
     amqp.call(ConfirmSelect { no_wait: false }, "confirm.select-ok")
         .await;
     amqp.write(&publish("CC", ["mine.a", "mine.b"])).await;

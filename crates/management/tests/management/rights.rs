@@ -1,20 +1,20 @@
 //! Access rights: every route, for users of every tag, with and without permissions in the virtual
 //! host. Rights are RabbitMQ's (4.3), and stand here as they were read there.
 
-use crate::common::amqp::Amqp;
+use crate::common::amqp::AmqpClient;
 use crate::common::{Api, ready};
 use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Tags that let nobody use the API.
-const OUTSIDE: [&str; 3] = ["", "impersonator", "protected"];
+const NON_API_TAGS: [&str; 3] = ["", "impersonator", "protected"];
 /// The others.
-const INSIDE: [&str; 4] = ["management", "policymaker", "monitoring", "administrator"];
+const API_TAGS: [&str; 4] = ["management", "policymaker", "monitoring", "administrator"];
 /// The virtual host that nobody has permissions in but `guest`, and the one that everybody has.
 const VHOSTS: [&str; 2] = ["closed", "open"];
 
-/// The outcomes for users with tags of [`INSIDE`] in the two [`VHOSTS`]: `+` they may, `-` they may
+/// The outcomes for users with tags of [`API_TAGS`] in the two [`VHOSTS`]: `+` they may, `-` they may
 /// not (401), `?` there is no such virtual host (404).
 const RIGHTS: [([&str; 4], &str); 10] = [
     // Any user of the API.
@@ -110,7 +110,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
     ),
 ];
 /// Of [`RIGHTS`], those of everybody.
-const OPEN: usize = 9;
+const PUBLIC_GROUP: usize = 9;
 
 /// Makes the objects of both virtual hosts, and a user whom requests are about.
 async fn prepare(guest: &Api) {
@@ -131,14 +131,14 @@ async fn prepare(guest: &Api) {
             .post(&format!("bindings/{vhost}/e/x/q/q"), binding)
             .await;
     }
-    for tag in INSIDE {
+    for tag in API_TAGS {
         let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
         guest.put(&format!("permissions/open/{tag}"), all).await;
     }
 }
 
 /// A path whose names are of what is there, but for nodes: nothing is to happen to the only one.
-fn filled(path: &str, vhost: &str) -> String {
+fn fill_path(path: &str, vhost: &str) -> String {
     let connection = "127.0.0.1:5%20-%3E%20127.0.0.1:5672";
     let mut path = path.replace("{vhost}", vhost);
     if path.starts_with("connections/") {
@@ -169,7 +169,7 @@ fn filled(path: &str, vhost: &str) -> String {
 }
 
 /// The outcome of a user's request.
-async fn met(who: &Api, method: &Method, path: &str, vhost: &str) -> char {
+async fn access_outcome(client: &Api, method: &Method, path: &str, vhost: &str) -> char {
     // Enough for every route whose permissions are looked at after its body.
     let body = json!({
         "routing_key": "k", "properties": {}, "payload": "", "payload_encoding": "string",
@@ -179,10 +179,12 @@ async fn met(who: &Api, method: &Method, path: &str, vhost: &str) -> char {
         Method::GET | Method::DELETE => String::new(),
         _ => body.to_string(),
     };
-    let (status, _, answer) = who.send(method.clone(), &filled(path, vhost), body).await;
+    let (status, _, response) = client
+        .send(method.clone(), &fill_path(path, vhost), body)
+        .await;
     match status {
         StatusCode::UNAUTHORIZED => '-',
-        StatusCode::NOT_FOUND if answer["reason"] == format!("vhost '{vhost}' not found") => '?',
+        StatusCode::NOT_FOUND if response["reason"] == format!("vhost '{vhost}' not found") => '?',
         _ => '+',
     }
 }
@@ -204,9 +206,9 @@ async fn operations(api: &Api) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tags_and_permissions_open_what_they_open_in_rabbitmq() {
+async fn access_rules_match_rabbitmq() {
     let guest = ready().await;
-    for tag in INSIDE.into_iter().chain(OUTSIDE) {
+    for tag in API_TAGS.into_iter().chain(NON_API_TAGS) {
         let (name, user) = (
             format!("users/{tag}"),
             json!({"password": "p", "tags": tag}),
@@ -214,7 +216,7 @@ async fn tags_and_permissions_open_what_they_open_in_rabbitmq() {
         let name = if tag.is_empty() { "users/none" } else { &name };
         assert_eq!(guest.put(name, user).await, 201);
     }
-    let known: BTreeMap<&str, (usize, [&str; 4])> = RIGHTS
+    let expected: BTreeMap<&str, (usize, [&str; 4])> = RIGHTS
         .iter()
         .enumerate()
         .flat_map(|(group, (rights, all))| {
@@ -224,33 +226,33 @@ async fn tags_and_permissions_open_what_they_open_in_rabbitmq() {
         .collect();
     let operations = operations(&guest).await;
     assert!(
-        known
+        expected
             .keys()
             .all(|key| operations.iter().any(|one| one == key))
     );
     prepare(&guest).await;
     let mut wrong = Vec::new();
     for operation in &operations {
-        let Some((group, rights)) = known.get(operation.as_str()) else {
+        let Some((group, rights)) = expected.get(operation.as_str()) else {
             wrong.push(format!("{operation}: nobody has said who may"));
             continue;
         };
         let (method, path) = operation.split_once(' ').unwrap();
         let method: Method = method.to_uppercase().parse().unwrap();
-        let _connection = Amqp::open(&guest.node).await;
-        let outside = OUTSIDE.map(|tag| (if tag.is_empty() { "none" } else { tag }, "--"));
-        let nobody = guest.authorized(None);
-        let all = outside.into_iter().chain(INSIDE.into_iter().zip(*rights));
+        let _connection = AmqpClient::open(&guest.node).await;
+        let outside = NON_API_TAGS.map(|tag| (if tag.is_empty() { "none" } else { tag }, "--"));
+        let anonymous = guest.authorized(None);
+        let all = outside.into_iter().chain(API_TAGS.into_iter().zip(*rights));
         let all = all.map(|(name, rights)| (name, guest.user(name, "p"), rights));
-        for (name, who, rights) in all.chain([("nobody", nobody, "--")]) {
-            let rights = if *group == OPEN { "++" } else { rights };
-            let mut seen = String::new();
+        for (name, client, rights) in all.chain([("nobody", anonymous, "--")]) {
+            let rights = if *group == PUBLIC_GROUP { "++" } else { rights };
+            let mut actual = String::new();
             for vhost in VHOSTS {
-                seen.push(met(&who, &method, path, vhost).await);
+                actual.push(access_outcome(&client, &method, path, vhost).await);
             }
-            if seen != rights {
+            if actual != rights {
                 wrong.push(format!(
-                    "{operation}: {name} should meet {rights}, not {seen}"
+                    "{operation}: {name} should meet {rights}, not {actual}"
                 ));
             }
         }
@@ -267,7 +269,7 @@ fn names(rows: &Value) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_have_what_one_may_enter() {
+async fn listings_include_only_accessible_vhosts() {
     let guest = ready().await;
     let user = json!({"password": "p", "tags": "monitoring,policymaker"});
     assert_eq!(guest.put("users/w", user).await, 201);
@@ -301,13 +303,13 @@ async fn lists_have_what_one_may_enter() {
         "parameters/c",
     ] {
         let rows = both.get(list).await;
-        let of = |vhost: &str| {
+        let includes = |vhost: &str| {
             rows.as_array()
                 .unwrap()
                 .iter()
                 .any(|row| row["vhost"] == vhost)
         };
-        assert!(of("open") && !of("closed"), "{list}: {rows}");
+        assert!(includes("open") && !includes("closed"), "{list}: {rows}");
         let all = guest.get(list).await.to_string();
         assert!(all.contains("closed"), "{list} of an administrator: {all}");
     }
@@ -337,14 +339,14 @@ async fn lists_have_what_one_may_enter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn protected_users_are_changed_by_imports_alone() {
+async fn protected_user_can_be_changed_only_by_import() {
     let guest = ready().await;
     for (name, tags) in [("other", ""), ("safe", "management,protected")] {
         let user = json!({"password": "p", "tags": tags});
         assert_eq!(guest.put(&format!("users/{name}"), user).await, 201);
     }
     let changed = json!({"password": "x", "tags": "management"});
-    let reason = guest.refused("users/safe", changed.clone()).await;
+    let reason = guest.put_expecting_400("users/safe", changed.clone()).await;
     assert!(
         reason.contains("Protected users cannot be modified"),
         "{reason}"

@@ -5,7 +5,7 @@ use axum::http::Method;
 use serde_json::{Value, json};
 
 /// Queues `from`, with three messages that claim to have died in `to`, and `to`.
-async fn filled() -> Api {
+async fn start_with_dead_letters() -> Api {
     let api = ready().await;
     for queue in ["from", "to"] {
         let path = format!("queues/%2F/{queue}");
@@ -31,8 +31,8 @@ async fn payloads(api: &Api, queue: &str) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_route_needs_its_permissions_and_no_others() {
-    let guest = filled().await;
+async fn each_route_requires_exactly_its_permissions() {
+    let guest = start_with_dead_letters().await;
     let user = json!({"password": "p", "tags": "management"});
     assert_eq!(guest.put("users/u", user).await, 201);
     let body = json!({"queue": "to", "count": 0, "foreign": true, "dry_run": true});
@@ -58,33 +58,33 @@ async fn each_route_needs_its_permissions_and_no_others() {
         };
         let lacking = needed.iter().map(|(kind, _)| only(".*", &[(kind, "")]));
         let cases = lacking.map(|permission| (permission, false));
-        for (permission, may) in cases.chain([(only("", &needed), true)]) {
+        for (permission, is_allowed) in cases.chain([(only("", &needed), true)]) {
             assert!(guest.put("permissions/%2F/u", permission.clone()).await < 300);
             let (path, user) = (format!("queues/%2F/from/{route}"), guest.user("u", "p"));
             let (status, ..) = user.send(method.clone(), &path, body.to_string()).await;
-            let is_right = if may {
+            let is_expected = if is_allowed {
                 status.is_success()
             } else {
                 status == 401
             };
-            assert!(is_right, "{method} {route} with {permission}: {status}");
+            assert!(is_expected, "{method} {route} with {permission}: {status}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_history_that_a_publisher_wrote_is_followed_only_on_request() {
-    let api = filled().await;
+async fn publisher_written_death_header_is_used_only_with_foreign_flag() {
+    let api = start_with_dead_letters().await;
     for (body, returned) in [(json!({}), 0), (json!({"foreign": true}), 3)] {
-        let (.., answer) = api.post("queues/%2F/from/return", body).await;
-        assert_eq!(answer["messages"], returned);
+        let (.., response) = api.post("queues/%2F/from/return", body).await;
+        assert_eq!(response["messages"], returned);
         assert_eq!(payloads(&api, "to").await.len(), returned);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_goes_on_behind_a_bookmark_and_ends_where_the_first_would_have() {
-    let (api, body) = (filled().await, json!({"queue": "to"}));
+async fn move_resumes_after_bookmark_and_stops_at_original_end() {
+    let (api, body) = (start_with_dead_letters().await, json!({"queue": "to"}));
     let wrong = api
         .post("queues/%2F/from/move?from=1_2", body.clone())
         .await;

@@ -1,6 +1,6 @@
 //! Exports and imports of definitions, against a real node.
 
-use crate::common::amqp::{Amqp, short};
+use crate::common::amqp::{AmqpClient, short};
 use crate::common::{Api, ready};
 use axum::http::Method;
 use serde_json::{Value, json};
@@ -9,8 +9,8 @@ use warren_protocol::{
 };
 
 async fn import(api: &Api, path: &str, definitions: &Value) -> (u16, String) {
-    let (status, _, answer) = api.send(Method::POST, path, definitions.to_string()).await;
-    let reason = answer["reason"].as_str().unwrap_or_default();
+    let (status, _, response) = api.send(Method::POST, path, definitions.to_string()).await;
+    let reason = response["reason"].as_str().unwrap_or_default();
     (status.as_u16(), reason.to_owned())
 }
 
@@ -29,13 +29,13 @@ fn find<'a>(export: &'a Value, list: &str, name: &str) -> &'a Value {
 }
 
 /// Everything that AMQP clients declare, with the types that they like.
-struct Declared {
+struct AmqpArguments {
     queue: Vec<u8>,
     exchange: Vec<u8>,
     binding: Vec<u8>,
 }
 
-impl Declared {
+impl AmqpArguments {
     fn new() -> Self {
         let mut queue = OwnedTable::new();
         queue
@@ -59,7 +59,7 @@ impl Declared {
         }
     }
 
-    async fn declare(&self, amqp: &mut Amqp) {
+    async fn declare(&self, amqp: &mut AmqpClient) {
         let exchange = ExchangeDeclare {
             exchange: short("x/%"),
             kind: short("headers"),
@@ -85,7 +85,7 @@ impl Declared {
         amqp.call(bind, "queue.bind-ok").await;
     }
 
-    async fn unbind(&self, amqp: &mut Amqp) {
+    async fn unbind(&self, amqp: &mut AmqpClient) {
         let unbind = QueueUnbind {
             queue: short("q"),
             exchange: short("x/%"),
@@ -98,10 +98,10 @@ impl Declared {
 
 /// Export, wipe, import, compare; then redeclare and unbind over AMQP with the types of before (A36).
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_exported_can_be_imported() {
+async fn export_round_trips_through_import() {
     let api = ready().await;
-    let declared = Declared::new();
-    let mut amqp = Amqp::open(&api.node).await;
+    let declared = AmqpArguments::new();
+    let mut amqp = AmqpClient::open(&api.node).await;
     declared.declare(&mut amqp).await;
     let exclusive = QueueDeclare {
         queue: short("exclusive"),
@@ -173,10 +173,10 @@ async fn what_is_exported_can_be_imported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_virtual_host_can_be_copied_into_another() {
+async fn vhost_export_can_be_imported_into_another_vhost() {
     let api = ready().await;
-    Declared::new()
-        .declare(&mut Amqp::open(&api.node).await)
+    AmqpArguments::new()
+        .declare(&mut AmqpClient::open(&api.node).await)
         .await;
     let export = api.get("definitions/%2F").await;
     for list in ["users", "vhosts", "permissions"] {
@@ -205,11 +205,11 @@ async fn one_virtual_host_can_be_copied_into_another() {
 
 /// A definition that would fail at the end is found before the beginning.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_imported_of_what_cannot_all_be() {
+async fn import_with_invalid_definition_changes_nothing() {
     let api = ready().await;
     let good = json!({"name": "new", "vhost": "/", "durable": true});
     let queues = |other: Value| json!({"queues": [good, other]});
-    for (definitions, why) in [
+    for (definitions, expected_reason) in [
         (
             queues(json!({"name": "x", "vhost": "none"})),
             "queue 'x' in vhost 'none'",
@@ -247,7 +247,10 @@ async fn nothing_is_imported_of_what_cannot_all_be() {
         ),
     ] {
         let reason = refused(&api, definitions).await;
-        assert!(reason.contains(why), "{reason}\nshould say {why}");
+        assert!(
+            reason.contains(expected_reason),
+            "{reason}\nshould say {expected_reason}"
+        );
     }
     let whole = json!({
         "vhosts": [{"name": "w"}], "queues": [{"name": "amq.gen-x", "vhost": "w"}],
@@ -258,10 +261,10 @@ async fn nothing_is_imported_of_what_cannot_all_be() {
 
 /// As in RabbitMQ, whose exports have such things. Each is named, unless it is the broker's own.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_would_harm_nobody_is_passed_over() {
+async fn harmless_unsupported_definitions_are_skipped_and_reported() {
     let api = ready().await;
-    let mut amqp = Amqp::open(&api.node).await;
-    Declared::new().declare(&mut amqp).await;
+    let mut amqp = AmqpClient::open(&api.node).await;
+    AmqpArguments::new().declare(&mut amqp).await;
     let exclusive = QueueDeclare {
         queue: short("locked"),
         exclusive: true,
@@ -285,14 +288,14 @@ async fn what_would_harm_nobody_is_passed_over() {
         .post("definitions?dry_run=true", definitions.clone())
         .await;
     assert_eq!(status, 200, "{report}");
-    let named: Vec<String> = report["without_effect"]
+    let reported: Vec<String> = report["without_effect"]
         .as_array()
         .unwrap()
         .iter()
         .map(|row| format!("{}: {}", row["object"], row["what"]).replace('"', ""))
         .collect();
     let missing = "not taken over: an end of it is missing, or a connection's own";
-    for (place, expected) in [
+    for (index, expected) in [
         "exchange 'x/%' in vhost '/': stays as it is: inequivalent arg 'type'".to_owned(),
         "queue 'q' in vhost '/': stays as it is: inequivalent arg 'durable'".to_owned(),
         "queue 'locked' in vhost '/': stays as it is: cannot obtain exclusive access".to_owned(),
@@ -306,9 +309,9 @@ async fn what_would_harm_nobody_is_passed_over() {
     .iter()
     .enumerate()
     {
-        assert!(named[place].starts_with(expected), "{named:#?}\n{expected}");
+        assert!(reported[index].starts_with(expected), "{reported:#?}\n{expected}");
     }
-    assert_eq!(named.len(), 9, "{named:#?}");
+    assert_eq!(reported.len(), 9, "{reported:#?}");
     for _ in 0..2 {
         assert_eq!(import(&api, "definitions", &definitions).await.0, 204);
     }
@@ -321,7 +324,7 @@ async fn what_would_harm_nobody_is_passed_over() {
 /// `curl -F file=@d.json`, what editors put before a text, what PowerShell writes, and limits as
 /// `rabbitmqctl export_definitions` has them.
 #[tokio::test(flavor = "multi_thread")]
-async fn files_come_in_as_people_save_them() {
+async fn import_accepts_multipart_bom_and_utf16() {
     let api = ready().await;
     let named = |vhost: &str| {
         json!({"vhosts": [{"name": vhost, "limits": [["max-queues", 7]]}]}).to_string()
@@ -333,7 +336,7 @@ async fn files_come_in_as_people_save_them() {
     let form = |field: &str, text: &str| {
         format!("--b\r\nContent-Disposition: form-data; name=\"{field}\"; filename=\"d.json\"\r\n\r\n{text}\r\n--b--\r\n").into_bytes()
     };
-    let uploaded = api.with("content-type", "multipart/form-data; boundary=b");
+    let uploaded = api.with_header("content-type", "multipart/form-data; boundary=b");
     for (name, api, body) in [
         (
             "marked",
@@ -343,26 +346,26 @@ async fn files_come_in_as_people_save_them() {
         ("utf16", &api, utf16(&named("utf16"))),
         ("form", &uploaded, form("file", &named("form"))),
     ] {
-        let (status, _, answer) = api.send(Method::POST, "definitions", body).await;
-        assert_eq!(status, 204, "{name}: {answer}");
+        let (status, _, response) = api.send(Method::POST, "definitions", body).await;
+        assert_eq!(status, 204, "{name}: {response}");
         let limits = api.get(&format!("vhost-limits/{name}")).await;
         assert_eq!(limits[0]["value"], json!({"max-queues": 7}));
     }
-    for (api, body, why) in [
+    for (api, body, expected_reason) in [
         (&uploaded, form("other", "{}"), "no field named file"),
         (&uploaded, form("file", "{"), "not_json"),
         (&uploaded, b"--c".to_vec(), "multipart"),
         (&api, b"{\"queues\": \"\xff\"}".to_vec(), "UTF-8"),
     ] {
-        let (status, _, answer) = api.send(Method::POST, "definitions", body).await;
-        assert_eq!(status, 400, "{answer}");
-        let reason = answer["reason"].as_str().unwrap();
-        assert!(reason.contains(why), "{reason}");
+        let (status, _, response) = api.send(Method::POST, "definitions", body).await;
+        assert_eq!(status, 400, "{response}");
+        let reason = response["reason"].as_str().unwrap();
+        assert!(reason.contains(expected_reason), "{reason}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_no_equivalent_is_not_dropped_in_silence() {
+async fn unsupported_lists_are_refused_unless_ignored() {
     let api = ready().await;
     let definitions = json!({
         "rabbit_version": "3.13.0", "queues": [{"name": "q", "vhost": "/"}], "shovels": [{}],
@@ -382,24 +385,24 @@ async fn what_has_no_equivalent_is_not_dropped_in_silence() {
 
 /// As in RabbitMQ. A cluster's notes on itself stay with it, which is told.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clusters_name_comes_with_its_definitions() {
+async fn import_sets_cluster_name_but_skips_cluster_id() {
     let api = ready().await;
     let definitions = |name: &str| {
         let global = |name: &str, value: &str| json!({"name": name, "value": value});
         json!({"global_parameters": [global("cluster_name", name), global("internal_cluster_id", "x")]})
     };
     for (name, creates, changes) in [("shop", 1, 0), ("shop", 0, 0), ("stand", 0, 1)] {
-        for how in ["dry_run", "report"] {
-            let path = format!("definitions?{how}=true");
+        for mode in ["dry_run", "report"] {
+            let path = format!("definitions?{mode}=true");
             let (status, _, report) = api.post(&path, definitions(name)).await;
-            let counted = |of: &str| report[of]["global_parameters"].clone();
+            let count = |section: &str| report[section]["global_parameters"].clone();
             assert_eq!(
-                (status, counted("creates"), counted("changes")),
+                (status, count("creates"), count("changes")),
                 (200, json!(creates), json!(changes))
             );
             let object = "global parameter 'internal_cluster_id'";
-            let told = json!([{"object": object, "what": "not taken over"}]);
-            assert_eq!(report["without_effect"], told);
+            let expected = json!([{"object": object, "what": "not taken over"}]);
+            assert_eq!(report["without_effect"], expected);
         }
         assert_eq!(api.get("cluster-name").await["name"], name);
     }
@@ -408,7 +411,7 @@ async fn a_clusters_name_comes_with_its_definitions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_definitions_are_imported_together_and_by_administrators_alone() {
+async fn large_import_succeeds_and_requires_administrator() {
     let api = ready().await;
     let queues: Vec<Value> = (0..700)
         .map(|i| json!({"name": format!("q{i:03}"), "durable": true}))
@@ -432,7 +435,7 @@ async fn many_definitions_are_imported_together_and_by_administrators_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dry_run_checks_everything_and_changes_nothing() {
+async fn dry_run_validates_without_applying() {
     let api = ready().await;
     let definitions = json!({
         "vhosts": [{"name": "v"}],
@@ -440,7 +443,7 @@ async fn a_dry_run_checks_everything_and_changes_nothing() {
         "bindings": [{"source": "amq.direct", "vhost": "v", "destination": "q", "destination_type": "queue", "routing_key": "k", "arguments": {}}],
     });
     let before = api.get("routing/digest").await;
-    let (status, _, answer) = api
+    let (status, _, response) = api
         .post("definitions?dry_run=true", definitions.clone())
         .await;
     assert_eq!(status, 200);
@@ -451,36 +454,36 @@ async fn a_dry_run_checks_everything_and_changes_nothing() {
     expected["changed_users"] = json!([]);
     expected["without_effect"] =
         json!([{"object": "queue 'q' in vhost 'v'", "what": "x-queue-version"}]);
-    assert_eq!(answer, expected);
+    assert_eq!(response, expected);
     let bad = json!({"queues": [{"name": "amq.x", "vhost": "/"}]});
     let (status, ..) = api.post("definitions?dry_run=true", bad).await;
     assert_eq!(status, 400);
     assert_eq!(before, api.get("routing/digest").await);
 
     // Carried out, it says the same; made again, that there is nothing to do.
-    let (status, _, answer) = api
+    let (status, _, response) = api
         .post("definitions?report=true", definitions.clone())
         .await;
-    assert_eq!((status, answer), (200, expected.clone()));
+    assert_eq!((status, response), (200, expected.clone()));
     assert_eq!(api.get("queues/v/q").await["name"], "q");
     expected["creates"] = counts(0, 0, 0);
-    let (status, _, answer) = api.post("definitions?dry_run=true", definitions).await;
-    assert_eq!((status, answer), (200, expected));
+    let (status, _, response) = api.post("definitions?dry_run=true", definitions).await;
+    assert_eq!((status, response), (200, expected));
 }
 
 /// Mirroring and federation have no equivalent; an export that has them is taken all the same.
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_of_mirrored_queues_are_kept_and_told() {
+async fn mirroring_policy_keys_are_stored_and_reported() {
     let api = ready().await;
     let policy = json!({"name": "ha", "vhost": "/", "pattern": "", "apply-to": "queues", "priority": 0,
         "definition": {"ha-mode": "all", "ha-sync-mode": "automatic"}});
     let definitions = json!({"policies": [policy]});
     let (status, _, report) = api.post("definitions?report=true", definitions).await;
     assert_eq!(status, 200);
-    let what = |what: &str| json!({"object": "policy 'ha' in vhost '/'", "what": what});
+    let key = |key: &str| json!({"object": "policy 'ha' in vhost '/'", "what": key});
     assert_eq!(
         report["without_effect"],
-        json!([what("ha-mode"), what("ha-sync-mode")])
+        json!([key("ha-mode"), key("ha-sync-mode")])
     );
     assert_eq!(api.get("definitions").await["policies"], json!([policy]));
     let unknown = json!({"policies": [{"name": "x", "vhost": "/", "pattern": "", "definition": {"none": 1}}]});
@@ -489,14 +492,14 @@ async fn keys_of_mirrored_queues_are_kept_and_told() {
 
 /// Its form is that of 4.3's sources, with every key that releases after 3.10 have brought.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_of_4_is_taken_as_it_is() {
+async fn rabbitmq_4_export_imports_unmodified() {
     let api = ready().await;
     let export = include_str!("../../../../tests/blackbox/admin/exports/rabbitmq-4.3.json");
     let export: Value = serde_json::from_str(export).unwrap();
     let (status, _, report) = api.post("definitions?report=true", export.clone()).await;
     assert_eq!(status, 200, "{report}");
-    let idle = report["without_effect"].as_array().unwrap();
-    for (object, what, is_idle) in [
+    let ineffective = report["without_effect"].as_array().unwrap();
+    for (object, key, is_ineffective) in [
         (
             "operator policy 'bounds' in vhost 'shop'",
             "overflow",
@@ -504,8 +507,12 @@ async fn an_export_of_4_is_taken_as_it_is() {
         ),
         ("policy 'shards' in vhost 'shop'", "shards-per-node", true),
     ] {
-        let told = json!({"object": object, "what": what});
-        assert_eq!(idle.contains(&told), is_idle, "{told} in {report}");
+        let entry = json!({"object": object, "what": key});
+        assert_eq!(
+            ineffective.contains(&entry),
+            is_ineffective,
+            "{entry} in {report}"
+        );
     }
     let effective = &api.get("queues/shop/orders").await["effective_policy_definition"];
     assert_eq!(
@@ -531,14 +538,16 @@ async fn an_export_of_4_is_taken_as_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operator_policies_of_3_13_may_have_mirrors() {
+async fn operator_policy_with_mirroring_keys_is_accepted_only_by_import() {
     let api = ready().await;
     let value = json!({"pattern": ".*", "apply-to": "queues", "priority": 0, "definition": {"ha-mode": "all", "queue-version": 2}});
     let row = json!({"component": "operator_policy", "vhost": "/", "name": "o", "value": value});
     let definitions = json!({"parameters": [row]});
     assert_eq!(import(&api, "definitions", &definitions).await.0, 204);
     assert_eq!(api.get("definitions").await["parameters"], json!([row]));
-    let reason = api.refused("operator-policies/%2F/p", value).await;
+    let reason = api
+        .put_expecting_400("operator-policies/%2F/p", value)
+        .await;
     assert!(
         reason.contains("'ha-mode'"),
         "nobody makes new ones: {reason}"
@@ -546,7 +555,7 @@ async fn operator_policies_of_3_13_may_have_mirrors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn version_1_of_the_store_comes_by_import_alone() {
+async fn queue_version_1_is_accepted_only_by_import() {
     let api = ready().await;
     let queue =
         json!({"name": "old", "vhost": "/", "durable": true, "arguments": {"x-queue-version": 1}});
@@ -555,14 +564,14 @@ async fn version_1_of_the_store_comes_by_import_alone() {
     let definitions = json!({"queues": [queue], "policies": [policy]});
     assert_eq!(import(&api, "definitions", &definitions).await.0, 204);
     assert_eq!(api.put("queues/%2F/old", queue.clone()).await, 204);
-    let reason = api.refused("queues/%2F/new", queue).await;
+    let reason = api.put_expecting_400("queues/%2F/new", queue).await;
     assert!(reason.contains("unsupported queue version '1'"), "{reason}");
-    let reason = api.refused("policies/%2F/new", policy).await;
+    let reason = api.put_expecting_400("policies/%2F/new", policy).await;
     assert_eq!(reason, "queue-version must be 2, not 1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_that_is_refused_is_told_up_to_a_bound() {
+async fn import_errors_are_reported_up_to_limit() {
     let api = ready().await;
     let queues: Vec<Value> = (0..150)
         .map(|i| json!({"name": format!("amq.{i}"), "vhost": "/"}))
@@ -573,7 +582,7 @@ async fn all_that_is_refused_is_told_up_to_a_bound() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_queues_than_an_entry_can_number_are_refused() {
+async fn import_exceeding_queue_count_limit_is_refused() {
     let api = ready().await;
     let queues: Vec<Value> = (0..50_001)
         .map(|i| json!({"name": i.to_string(), "vhost": "/"}))

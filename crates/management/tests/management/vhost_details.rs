@@ -4,7 +4,7 @@ use crate::common::ready;
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_said_of_a_vhost_is_shown_and_changed() {
+async fn vhost_metadata_can_be_read_and_updated() {
     let api = ready().await;
     let plain = api.get("vhosts/%2F").await;
     assert_eq!(plain["default_queue_type"], "classic");
@@ -12,9 +12,9 @@ async fn what_is_said_of_a_vhost_is_shown_and_changed() {
         (&plain["description"], &plain["tags"]),
         (&json!(""), &json!([]))
     );
-    let said =
+    let fields =
         json!({"description": "Orders", "tags": "eu,production", "default_queue_type": "quorum"});
-    assert_eq!(api.put("vhosts/v", said).await, 201);
+    assert_eq!(api.put("vhosts/v", fields).await, 201);
     let vhost = api.get("vhosts/v").await;
     let metadata = json!({"description": "Orders", "tags": ["eu", "production"], "default_queue_type": "quorum"});
     assert_eq!(vhost["metadata"], metadata);
@@ -37,14 +37,14 @@ async fn what_is_said_of_a_vhost_is_shown_and_changed() {
         json!({"description": 5}),
         json!({"tags": [1]}),
     ] {
-        api.refused("vhosts/v", bad.clone()).await;
-        api.refused("vhosts/none", bad).await;
+        api.put_expecting_400("vhosts/v", bad.clone()).await;
+        api.put_expecting_400("vhosts/none", bad).await;
     }
     assert_eq!(api.try_get("vhosts/none").await.0, 404, "nothing is made");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_default_type_is_that_of_queues_and_comes_back_from_an_export() {
+async fn default_queue_type_applies_to_new_queues_and_survives_export() {
     let api = ready().await;
     let queue = || json!({"durable": true});
     assert_eq!(api.put("vhosts/v", json!({})).await, 201);
@@ -52,8 +52,8 @@ async fn the_default_type_is_that_of_queues_and_comes_back_from_an_export() {
     let quorum = json!({"default_queue_type": "quorum"});
     assert_eq!(api.put("vhosts/v", quorum).await, 204);
     assert_eq!(api.put("queues/v/new", queue()).await, 201);
-    let passing = json!({"durable": true, "auto_delete": true});
-    assert_eq!(api.put("queues/v/passing", passing).await, 201);
+    let auto_delete = json!({"durable": true, "auto_delete": true});
+    assert_eq!(api.put("queues/v/passing", auto_delete).await, 201);
     let kinds = async || {
         let mut kinds = Vec::new();
         for name in ["old", "new", "passing"] {
@@ -68,7 +68,7 @@ async fn the_default_type_is_that_of_queues_and_comes_back_from_an_export() {
         api.get("queues/v/new").await["arguments"],
         json!({"x-queue-type": "quorum"})
     );
-    let found = api.refused("queues/v/old", queue()).await;
+    let found = api.put_expecting_400("queues/v/old", queue()).await;
     assert!(found.contains("inequivalent arg 'x-queue-type'"), "{found}");
 
     let exported = api.get("definitions").await;
@@ -76,11 +76,11 @@ async fn the_default_type_is_that_of_queues_and_comes_back_from_an_export() {
     let vhost = vhosts.iter().find(|vhost| vhost["name"] == "v").unwrap();
     assert_eq!(vhost["default_queue_type"], "quorum");
     assert_eq!(vhost["metadata"]["default_queue_type"], "quorum");
-    let (status, _, answer) = api.post("definitions", exported.clone()).await;
-    assert_eq!(status, 204, "as things are: {answer}");
+    let (status, _, response) = api.post("definitions", exported.clone()).await;
+    assert_eq!(status, 204, "as things are: {response}");
     assert_eq!(api.delete("vhosts/v").await, 204);
-    let (status, _, answer) = api.post("definitions", exported).await;
-    assert_eq!(status, 204, "anew: {answer}");
+    let (status, _, response) = api.post("definitions", exported).await;
+    assert_eq!(status, 204, "anew: {response}");
     assert_eq!(kinds().await, expected);
     assert_eq!(api.get("vhosts/v").await["default_queue_type"], "quorum");
 
@@ -97,7 +97,7 @@ async fn the_default_type_is_that_of_queues_and_comes_back_from_an_export() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_protected_vhost_is_not_deleted() {
+async fn protected_vhost_cannot_be_deleted() {
     let api = ready().await;
     let protection = "vhosts/v/deletion/protection";
     assert_eq!(api.put("vhosts/v", json!({})).await, 201);
@@ -109,8 +109,8 @@ async fn a_protected_vhost_is_not_deleted() {
     assert_eq!(vhost["metadata"]["protected_from_deletion"], true);
     assert_eq!(api.get("parameters").await, json!([]), "it is none to see");
     // Fields that are not named stay.
-    let said = json!({"description": "Orders"});
-    assert_eq!(api.put("vhosts/v", said).await, 204);
+    let fields = json!({"description": "Orders"});
+    assert_eq!(api.put("vhosts/v", fields).await, 204);
     assert_eq!(api.delete("vhosts/v").await, 412);
 
     let exported = api.get("definitions").await;

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn serve() -> (SocketAddr, tokio::task::JoinHandle<()>) {
     let api = crate::common::ready().await;
@@ -19,24 +19,24 @@ async fn serve() -> (SocketAddr, tokio::task::JoinHandle<()>) {
 }
 
 /// All that is answered to `bytes` until the connection is closed.
-async fn answer(address: SocketAddr, bytes: &[u8]) -> String {
+async fn send_raw(address: SocketAddr, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(bytes).await.unwrap();
-    let mut answer = Vec::new();
-    let read = timeout(DEADLINE, stream.read_to_end(&mut answer))
+    let mut response = Vec::new();
+    let read = timeout(TIMEOUT, stream.read_to_end(&mut response))
         .await
         .expect("the connection is closed");
     // A reset after the answer is a close, too: the server does not read on.
     if let Err(error) = read {
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
     }
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn http_is_answered_and_the_client_is_known_by_its_address() {
+async fn listener_serves_http_and_passes_peer_address() {
     let (address, serving) = serve().await;
-    let health = answer(
+    let health = send_raw(
         address,
         b"GET /api/health HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n",
     )
@@ -46,7 +46,7 @@ async fn http_is_answered_and_the_client_is_known_by_its_address() {
         "{health}"
     );
     // Guest may log in from loopback only.
-    let whoami = answer(address, b"GET /api/whoami HTTP/1.1\r\nhost: x\r\nauthorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\nconnection: close\r\n\r\n").await;
+    let whoami = send_raw(address, b"GET /api/whoami HTTP/1.1\r\nhost: x\r\nauthorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\nconnection: close\r\n\r\n").await;
     assert!(whoami.contains("\"administrator\""), "{whoami}");
     serving.abort();
     let _ = serving.await;
@@ -57,7 +57,7 @@ async fn http_is_answered_and_the_client_is_known_by_its_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_http_is_refused_and_closed() {
+async fn non_http_input_is_rejected_and_connection_closed() {
     let (address, _serving) = serve().await;
     let tls_hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\0\0\0\0\0\0\0\0\0\0\r\n\r\n";
     for garbage in [
@@ -66,30 +66,30 @@ async fn what_is_no_http_is_refused_and_closed() {
         tls_hello,
         b"GET / HTTP/9.9\r\n\r\n",
     ] {
-        let answer = answer(address, garbage).await;
+        let response = send_raw(address, garbage).await;
         assert!(
-            answer.is_empty() || answer.starts_with("HTTP/1.1 400"),
-            "{garbage:?}: {answer}"
+            response.is_empty() || response.starts_with("HTTP/1.1 400"),
+            "{garbage:?}: {response}"
         );
     }
     let mut huge = b"GET /api/health HTTP/1.1\r\nx: ".to_vec();
     huge.resize(100_000, b'a');
     assert!(
-        answer(address, &huge).await.starts_with("HTTP/1.1 431"),
+        send_raw(address, &huge).await.starts_with("HTTP/1.1 431"),
         "heads are bounded"
     );
-    let health = answer(address, b"GET /api/health HTTP/1.0\r\n\r\n").await;
+    let health = send_raw(address, b"GET /api/health HTTP/1.0\r\n\r\n").await;
     assert!(health.contains(" 200 "), "others are served on: {health}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_head_does_not_hold_a_connection() {
+async fn incomplete_request_headers_time_out() {
     let (address, _serving) = serve().await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"GET /api/health HT").await.unwrap();
-    let mut answer = Vec::new();
-    let _ = timeout(Duration::from_secs(30), stream.read_to_end(&mut answer))
+    let mut response = Vec::new();
+    let _ = timeout(Duration::from_secs(30), stream.read_to_end(&mut response))
         .await
         .expect("the connection is closed");
-    assert!(!String::from_utf8_lossy(&answer).contains(" 200 "));
+    assert!(!String::from_utf8_lossy(&response).contains(" 200 "));
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use tracing::Span;
 use warren_consensus::{ProposeError, Proposed, SharedTable};
 use warren_model::command::{Destination, Policy};
-use warren_model::{Command, Definition, NodeId, Outcome, QueueId};
+use warren_model::{Command, CommandOutcome, Definition, NodeId, QueueId};
 use warren_routing::Table;
 
 /// The target of the events.
@@ -19,7 +19,7 @@ pub const TARGET: &str = "audit";
 
 /// The actor of a deed.
 #[derive(Clone, Debug, Default)]
-pub struct Who {
+pub struct Actor {
     /// The user.
     pub user: String,
     /// The address that it comes from.
@@ -31,7 +31,7 @@ pub struct Who {
 
 /// A change that somebody asks for.
 #[derive(Debug, PartialEq, Eq)]
-struct Deed {
+struct AuditAction {
     /// The action, as `queue.declare`.
     action: &'static str,
     /// The virtual host that it is done in; empty where there is none.
@@ -42,25 +42,25 @@ struct Deed {
     detail: String,
 }
 
-pub(crate) fn is_on() -> bool {
+pub(crate) fn is_enabled() -> bool {
     tracing::enabled!(target: TARGET, tracing::Level::INFO)
 }
 
 /// A login was refused.
-pub fn login_refused(who: &Who, reason: &str) {
-    let Who { user, peer, via } = who;
+pub fn login_refused(actor: &Actor, reason: &str) {
+    let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "login", user, peer, via, outcome = "refused", reason);
 }
 
 /// A client's connection is open: it has logged in and chosen its virtual host.
-pub(crate) fn connected(who: &Who, vhost: &str, client: &str) {
-    let Who { user, peer, via } = who;
+pub(crate) fn connected(actor: &Actor, vhost: &str, client: &str) {
+    let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "connect", user, peer, via, vhost, client, outcome = "ok");
 }
 
 /// A client's connection has ended.
-pub(crate) fn disconnected(who: &Who, vhost: &str, reason: &str) {
-    let Who { user, peer, via } = who;
+pub(crate) fn disconnected(actor: &Actor, vhost: &str, reason: &str) {
+    let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "disconnect", user, peer, via, vhost, reason);
 }
 
@@ -75,8 +75,8 @@ pub(crate) fn member_refused(name: &str, peer: &str, reason: &str) {
 }
 
 /// Messages of a publisher do not go to a queue that it may not write to.
-pub(crate) fn queue_write_denied(who: &Who, vhost: &str, exchange: &str, queue: &str) {
-    let Who { user, peer, via } = who;
+pub(crate) fn queue_write_denied(actor: &Actor, vhost: &str, exchange: &str, queue: &str) {
+    let Actor { user, peer, via } = actor;
     tracing::info!(
         target: TARGET, event = "publish", user, peer, via, vhost, object = queue, detail = format!("exchange {exchange}"),
         outcome = "left out", reason = "the publisher has no write permission on the queue",
@@ -86,81 +86,85 @@ pub(crate) fn queue_write_denied(who: &Who, vhost: &str, exchange: &str, queue: 
 /// Somebody asks for what it may not do, so that nothing is proposed. `action` is as
 /// [`crate::Node::propose_for`] would record it, or, of a request to the HTTP API, its method;
 /// `object` what it is about.
-pub fn change_refused(who: &Who, action: &str, vhost: &str, object: &str, reason: &str) {
-    let Who { user, peer, via } = who;
+pub fn change_refused(actor: &Actor, action: &str, vhost: &str, object: &str, reason: &str) {
+    let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail = "", outcome = "refused", reason);
 }
 
 /// An operator has paused a queue, or moved or deleted messages of it.
-pub fn queue_changed(who: &Who, action: &str, vhost: &str, object: &str, detail: &str) {
-    let Who { user, peer, via } = who;
+pub fn queue_changed(actor: &Actor, action: &str, vhost: &str, object: &str, detail: &str) {
+    let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail, outcome = "done", reason = "");
 }
 
 /// An operator sets the limits of a node's alarms.
-pub(crate) fn watermarks_set(who: &Who, node: &str, detail: &str, is_done: bool) {
-    let Who { user, peer, via } = who;
+pub(crate) fn watermarks_set(actor: &Actor, node: &str, detail: &str, is_done: bool) {
+    let Actor { user, peer, via } = actor;
     let outcome = if is_done { "ok" } else { "unknown" };
     tracing::info!(target: TARGET, event = "change", user, peer, via, action = "node.watermarks", vhost = "", object = node, detail, outcome, reason = "");
 }
 
 /// Somebody closes a client's connection; `outcome` is what came of it.
 pub(crate) fn connection_closed(
-    who: &Who,
+    actor: &Actor,
     (name, vhost, of_user): (&str, &str, &str),
     reason: &str,
     outcome: &str,
 ) {
-    let Who { user, peer, via } = who;
+    let Actor { user, peer, via } = actor;
     let detail = format!("connection of user {of_user}");
     tracing::info!(target: TARGET, event = "change", user, peer, via, action = "connection.close", vhost, object = name, detail, outcome, reason);
 }
 
 /// A change that somebody has asked for, until its outcome is known.
-pub(crate) struct Asked {
-    who: Who,
-    deed: Deed,
+pub(crate) struct PendingAudit {
+    actor: Actor,
+    audit_action: AuditAction,
     span: Span,
 }
 
-impl Asked {
+impl PendingAudit {
     /// None if nobody listens, or if the command is nobody's deed.
-    pub(crate) fn of(
-        who: &dyn Fn() -> Who,
+    pub(crate) fn start(
+        actor: &dyn Fn() -> Actor,
         command: &Command,
         table: &SharedTable,
     ) -> Option<Self> {
-        let is_told = is_on() || spans::are_on();
-        let deed = is_told
-            .then(|| Deed::of(command))??
-            .with_name(command, &table.read());
-        let (who, span) = (who(), deed.span());
-        Some(Self { who, deed, span })
+        let is_collected = is_enabled() || spans::is_enabled();
+        let audit_action = is_collected
+            .then(|| AuditAction::from_command(command))??
+            .with_node_name(command, &table.read());
+        let (actor, span) = (actor(), audit_action.span());
+        Some(Self {
+            actor,
+            audit_action,
+            span,
+        })
     }
 
     pub(crate) fn record(self, result: &Result<Proposed, ProposeError>) {
-        let outcome = self.deed.record(&self.who, result);
+        let outcome = self.audit_action.record(&self.actor, result);
         self.span.record("outcome", outcome);
     }
 }
 
-impl Deed {
+impl AuditAction {
     fn span(&self) -> Span {
         spans::change(self.action, &self.vhost, &self.object)
     }
 
-    fn record(&self, who: &Who, result: &Result<Proposed, ProposeError>) -> &'static str {
+    fn record(&self, actor: &Actor, result: &Result<Proposed, ProposeError>) -> &'static str {
         let (outcome, reason) = match result {
             Ok(proposed) => match &proposed.outcome {
-                Outcome::Refused(refusal) => ("refused", refusal.text.to_string()),
-                Outcome::Done | Outcome::Queue { .. } => ("ok", String::new()),
-                Outcome::Retry => ("not done", "to be tried again".into()),
+                CommandOutcome::Refused(refusal) => ("refused", refusal.text.to_string()),
+                CommandOutcome::Done | CommandOutcome::Queue { .. } => ("ok", String::new()),
+                CommandOutcome::Retry => ("not done", "to be tried again".into()),
             },
             Err(error) if error.changed_nothing() => ("refused", error.to_string()),
             // Nobody knows: it may still be applied.
             Err(error) => ("unknown", error.to_string()),
         };
-        let Who { user, peer, via } = who;
+        let Actor { user, peer, via } = actor;
         let Self {
             action,
             vhost,
@@ -172,8 +176,8 @@ impl Deed {
     }
 
     /// Names the node that a command is about, which itself has but its id.
-    fn with_name(mut self, command: &Command, table: &Table) -> Self {
-        let name = |node: &NodeId| table.node(*node).map(|known| known.name.clone());
+    fn with_node_name(mut self, command: &Command, table: &Table) -> Self {
+        let name = |node: &NodeId| table.node(*node).map(|record| record.name.clone());
         if let Command::NodeForgotten { node } | Command::DrainNode { node, .. } = command {
             self.detail = format!("id {node}");
             self.object = name(node).unwrap_or(self.object);
@@ -193,10 +197,10 @@ impl Deed {
     }
 
     /// The deed of a command; none for a command that nobody asks for.
-    fn of(command: &Command) -> Option<Self> {
+    fn from_command(command: &Command) -> Option<Self> {
         let nothing = String::new;
         match command {
-            Command::FoundCluster { .. }
+            Command::BootstrapCluster { .. }
             | Command::NodeUp(_)
             | Command::NodeDown { .. }
             | Command::SessionClosed { .. }
@@ -278,11 +282,13 @@ impl Deed {
                 Self::new("queue.delete", vhost, name, nothing())
             }
             Command::Bind(binding) => {
-                let (object, detail) = bound(&binding.source, &binding.destination, &binding.key);
+                let (object, detail) =
+                    describe_binding(&binding.source, &binding.destination, &binding.key);
                 Self::new("binding.declare", &binding.vhost, &object, detail)
             }
             Command::Unbind(binding) => {
-                let (object, detail) = bound(&binding.source, &binding.destination, &binding.key);
+                let (object, detail) =
+                    describe_binding(&binding.source, &binding.destination, &binding.key);
                 Self::new("binding.delete", &binding.vhost, &object, detail)
             }
             Command::PutPolicy(policy) => {
@@ -342,14 +348,14 @@ impl Deed {
                 Self::new("user-limit.set", "", user, format!("{limit:?} {value:?}"))
             }
             Command::Import { definitions } => {
-                Self::new("definitions.import", "", "", counted(definitions))
+                Self::new("definitions.import", "", "", summarize_import(definitions))
             }
         }
     }
 }
 
 /// How much of what an import brings.
-fn counted(definitions: &[Definition]) -> String {
+fn summarize_import(definitions: &[Definition]) -> String {
     let mut counts = BTreeMap::new();
     for definition in definitions {
         let kind = match definition {
@@ -376,7 +382,7 @@ fn policy_action(operator: bool, users: &'static str, operators: &'static str) -
     if operator { operators } else { users }
 }
 
-fn bound(source: &str, destination: &Destination, key: &[u8]) -> (String, String) {
+fn describe_binding(source: &str, destination: &Destination, key: &[u8]) -> (String, String) {
     let (kind, name) = match destination {
         Destination::Queue(name) => ("queue", name),
         Destination::Exchange(name) => ("exchange", name),
@@ -398,10 +404,13 @@ mod tests {
             hashing: PasswordHashing::Argon2id,
             tags: vec!["monitoring".into(), "policymaker".into()],
         };
-        let deed = Deed::of(&Command::PutUser(user)).unwrap();
-        assert!(!format!("{deed:?}").contains("SECRET"), "{deed:?}");
+        let audit_action = AuditAction::from_command(&Command::PutUser(user)).unwrap();
+        assert!(
+            !format!("{audit_action:?}").contains("SECRET"),
+            "{audit_action:?}"
+        );
         assert_eq!(
-            (deed.object.as_str(), deed.detail.as_str()),
+            (audit_action.object.as_str(), audit_action.detail.as_str()),
             ("u", "tags monitoring,policymaker")
         );
         let value = r#"{"uri": "amqp://user:SECRET@host"}"#.to_owned();
@@ -410,13 +419,20 @@ mod tests {
             component: "shovel".into(),
             name: "s".into(),
         };
-        let deed = Deed::of(&Command::PutParameter { parameter, value }).unwrap();
-        assert!(!format!("{deed:?}").contains("SECRET"), "{deed:?}");
+        let audit_action =
+            AuditAction::from_command(&Command::PutParameter { parameter, value }).unwrap();
+        assert!(
+            !format!("{audit_action:?}").contains("SECRET"),
+            "{audit_action:?}"
+        );
     }
 
     #[test]
-    fn what_the_broker_does_by_itself_is_nobodys_deed() {
+    fn internal_commands_are_not_audited() {
         let session = warren_model::SessionId::default();
-        assert_eq!(Deed::of(&Command::SessionClosed { session }), None);
+        assert_eq!(
+            AuditAction::from_command(&Command::SessionClosed { session }),
+            None
+        );
     }
 }

@@ -23,7 +23,7 @@ const PASSES_MAX: u32 = 16;
 const PARALLELISM_MAX: u32 = 16;
 
 /// Draws a salt, as much of it as the hash takes.
-pub(crate) fn draw_salt(hashing: PasswordHashing, random: &mut impl RngCore) -> [u8; SALT_LEN] {
+pub(crate) fn generate_salt(hashing: PasswordHashing, random: &mut impl RngCore) -> [u8; SALT_LEN] {
     let mut salt = [0; SALT_LEN];
     match hashing {
         PasswordHashing::SaltedSha256 | PasswordHashing::SaltedSha512 => {
@@ -75,23 +75,23 @@ fn argon2id(salt: &[u8], password: &[u8]) -> Vec<u8> {
 }
 
 /// Whether a password is the one that was hashed, in time that does not tell how nearly.
-pub(crate) fn verify_password(hashing: PasswordHashing, known: &[u8], password: &[u8]) -> bool {
+pub(crate) fn verify_password(hashing: PasswordHashing, stored: &[u8], password: &[u8]) -> bool {
     let short = |of: fn(&[u8], &[u8]) -> Vec<u8>| {
-        let Some((salt, known)) = known.split_at_checked(SHORT_SALT) else {
+        let Some((salt, stored)) = stored.split_at_checked(SHORT_SALT) else {
             return false;
         };
         let hash = of(salt, password);
-        hash.len() == known.len()
+        hash.len() == stored.len()
             && hash
                 .iter()
-                .zip(known)
+                .zip(stored)
                 .fold(0, |differ, (a, b)| differ | (a ^ b))
                 == 0
     };
     match hashing {
         PasswordHashing::SaltedSha256 => short(sha256),
         PasswordHashing::SaltedSha512 => short(sha512),
-        PasswordHashing::Argon2id => std::str::from_utf8(known)
+        PasswordHashing::Argon2id => std::str::from_utf8(stored)
             .ok()
             .and_then(|text| PasswordHash::new(text).ok())
             // The cost is the hash's own.
@@ -100,7 +100,7 @@ pub(crate) fn verify_password(hashing: PasswordHashing, known: &[u8], password: 
 }
 
 /// Takes as long as to check a password against a hash that we have made.
-pub(crate) fn hash_in_vain(password: &[u8]) {
+pub(crate) fn dummy_hash(password: &[u8]) {
     std::hint::black_box(argon2id(&[0; SALT_LEN], password));
 }
 
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_rabbitmqs() {
+    fn salted_sha_hashes_match_rabbitmq() {
         // The example of RabbitMQ's documentation.
         let mut salt = [0; SALT_LEN];
         salt[..4].copy_from_slice(&[0x90, 0x8d, 0xc6, 0x0a]);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn our_own_are_argon2id() {
+    fn argon2id_hash_verifies_only_its_password() {
         let hash = hash_password(PasswordHashing::Argon2id, [7; SALT_LEN], b"secret");
         let text = std::str::from_utf8(&hash).unwrap();
         assert!(
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_that_cost_too_much_are_refused() {
+    fn invalid_or_expensive_hashes_are_rejected() {
         let hash = |algorithm: &str, params: &str| {
             format!(
                 "${algorithm}$v=19${params}$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4"

@@ -8,8 +8,8 @@
 
 use crate::access::AccessControl;
 use crate::node::Node;
-use crate::told::Told;
-use crate::wire::{ToNode, Usage};
+use crate::told::StateBroadcaster;
+use crate::wire::{NodeMessage, Usage};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,33 +20,33 @@ use warren_model::{NodeId, Refusal};
 use warren_routing::Table;
 
 /// Changes within this time are told together.
-const TELL_PAUSE: Duration = Duration::from_millis(10);
+const BROADCAST_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How many connections a new one may be among.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ConnectionBounds {
+pub(crate) struct ConnectionLimits {
     vhost: Option<u64>,
     user: Option<u64>,
 }
 
-impl ConnectionBounds {
-    pub(crate) fn of(table: &Table, vhost: &str, user: &str) -> Self {
+impl ConnectionLimits {
+    pub(crate) fn lookup(table: &Table, vhost: &str, user: &str) -> Self {
         Self {
-            vhost: table.vhost_bound(vhost, VhostLimit::MaxConnections),
-            user: table.user_bound(user, UserLimit::MaxConnections),
+            vhost: table.effective_vhost_limit(vhost, VhostLimit::MaxConnections),
+            user: table.effective_user_limit(user, UserLimit::MaxConnections),
         }
     }
 }
 
-/// A connection that is counted, until it is given to [`InUse::close`].
+/// A connection that is counted, until it is given to [`UsageTracker::close`].
 #[derive(Debug)]
-pub(crate) struct Used {
+pub(crate) struct CountedConnection {
     vhost: String,
     user: String,
     channels: u64,
 }
 
-impl Used {
+impl CountedConnection {
     /// Channels that it is counted with.
     pub(crate) fn channels(&self) -> u64 {
         self.channels
@@ -55,24 +55,24 @@ impl Used {
 
 /// The usage on this node and on others.
 #[derive(Debug, Default)]
-pub(crate) struct InUse {
-    counts: Mutex<Counts>,
+pub(crate) struct UsageTracker {
+    counts: Mutex<UsageCounts>,
     changed: Notify,
-    told: Told<Usage>,
+    broadcaster: StateBroadcaster<Usage>,
 }
 
 #[derive(Debug, Default)]
-struct Counts {
+struct UsageCounts {
     /// This node's connections by virtual host.
     vhosts: BTreeMap<String, u64>,
     /// This node's connections and channels by user.
     users: BTreeMap<String, (u64, u64)>,
-    others: BTreeMap<NodeId, Usage>,
+    peers: BTreeMap<NodeId, Usage>,
 }
 
-impl Counts {
+impl UsageCounts {
     fn connections_of_vhost(&self, vhost: &str) -> u64 {
-        let others = self.others.values().map(|usage| {
+        let others = self.peers.values().map(|usage| {
             let found = usage.vhosts.iter().find(|(name, _)| name == vhost);
             found.map_or(0, |(_, connections)| *connections)
         });
@@ -83,7 +83,7 @@ impl Counts {
     fn of_user(&self, user: &str) -> (u64, u64) {
         let own = self.users.get(user).copied().unwrap_or_default();
         let others = self
-            .others
+            .peers
             .values()
             .flat_map(|usage| usage.users.iter().filter(|(name, ..)| name == user));
         others.fold(own, |(connections, channels), (_, more, of_them)| {
@@ -92,24 +92,24 @@ impl Counts {
     }
 }
 
-impl InUse {
+impl UsageTracker {
     /// Counts a connection in, unless it would be one too many or is not `permitted` for another reason, which is found after the limits, as in RabbitMQ.
     pub(crate) fn open(
         &self,
         vhost: &str,
         user: &str,
-        bounds: ConnectionBounds,
+        limits: ConnectionLimits,
         permitted: bool,
-    ) -> Result<Option<Used>, Refusal> {
+    ) -> Result<Option<CountedConnection>, Refusal> {
         let mut counts = self.counts.lock();
-        if let Some(limit) = bounds.vhost
+        if let Some(limit) = limits.vhost
             && counts.connections_of_vhost(vhost) >= limit
         {
             return Err(not_allowed(format!(
                 "access to vhost '{vhost}' refused for user '{user}': connection limit ({limit}) is reached"
             )));
         }
-        if let Some(limit) = bounds.user
+        if let Some(limit) = limits.user
             && counts.of_user(user).0 >= limit
         {
             return Err(not_allowed(format!(
@@ -121,7 +121,7 @@ impl InUse {
         }
         *counts.vhosts.entry(vhost.to_owned()).or_default() += 1;
         counts.users.entry(user.to_owned()).or_default().0 += 1;
-        Ok(Some(Used {
+        Ok(Some(CountedConnection {
             vhost: vhost.to_owned(),
             user: user.to_owned(),
             channels: 0,
@@ -131,54 +131,54 @@ impl InUse {
     /// Counts a channel in beside `open` ones of its connection, unless it would be one too many.
     pub(crate) fn open_channel(
         &self,
-        used: &mut Used,
+        connection: &mut CountedConnection,
         open: u64,
         bound: Option<u64>,
     ) -> Result<(), Refusal> {
         let mut counts = self.counts.lock();
-        set_channels(&mut counts, used, open);
+        set_channels(&mut counts, connection, open);
         if let Some(limit) = bound
-            && counts.of_user(&used.user).1 >= limit
+            && counts.of_user(&connection.user).1 >= limit
         {
             return Err(not_allowed(format!(
                 "number of channels opened for user '{}' has reached the maximum allowed user limit of ({limit})",
-                used.user
+                connection.user
             )));
         }
-        set_channels(&mut counts, used, open + 1);
+        set_channels(&mut counts, connection, open + 1);
         Ok(())
     }
 
     /// A connection has so many channels now. Returns whether that is news.
-    pub(crate) fn count_channels(&self, used: &mut Used, open: u64) -> bool {
-        if used.channels == open {
+    pub(crate) fn count_channels(&self, connection: &mut CountedConnection, open: u64) -> bool {
+        if connection.channels == open {
             return false;
         }
-        set_channels(&mut self.counts.lock(), used, open);
+        set_channels(&mut self.counts.lock(), connection, open);
         true
     }
 
     /// Counts a connection out.
-    pub(crate) fn close(&self, mut used: Used) {
+    pub(crate) fn close(&self, mut connection: CountedConnection) {
         let mut counts = self.counts.lock();
-        set_channels(&mut counts, &mut used, 0);
-        if let Some(connections) = counts.vhosts.get_mut(&used.vhost) {
+        set_channels(&mut counts, &mut connection, 0);
+        if let Some(connections) = counts.vhosts.get_mut(&connection.vhost) {
             *connections -= 1;
             if *connections == 0 {
-                counts.vhosts.remove(&used.vhost);
+                counts.vhosts.remove(&connection.vhost);
             }
         }
-        if let Some((connections, _)) = counts.users.get_mut(&used.user) {
+        if let Some((connections, _)) = counts.users.get_mut(&connection.user) {
             *connections -= 1;
             if *connections == 0 {
-                counts.users.remove(&used.user);
+                counts.users.remove(&connection.user);
             }
         }
     }
 
     /// Another node's report of its usage; `None`: it is not linked any more.
-    pub(crate) fn heard(&self, from: NodeId, usage: Option<Usage>) {
-        let others = &mut self.counts.lock().others;
+    pub(crate) fn set_peer_usage(&self, from: NodeId, usage: Option<Usage>) {
+        let others = &mut self.counts.lock().peers;
         match usage {
             Some(usage) => others.insert(from, usage),
             None => others.remove(&from),
@@ -186,7 +186,7 @@ impl InUse {
     }
 
     /// Something may be other than the others were told.
-    pub(crate) fn kick(&self) {
+    pub(crate) fn notify_changed(&self) {
         self.changed.notify_one();
     }
 
@@ -194,7 +194,7 @@ impl InUse {
     fn limited(&self, table: &Table) -> Usage {
         let counts = self.counts.lock();
         let vhosts = table.all_vhost_limits().filter_map(|(vhost, _)| {
-            table.vhost_bound(vhost, VhostLimit::MaxConnections)?;
+            table.effective_vhost_limit(vhost, VhostLimit::MaxConnections)?;
             Some((vhost.to_owned(), *counts.vhosts.get(vhost)?))
         });
         let users = table.all_user_limits().filter_map(|(user, _)| {
@@ -208,11 +208,11 @@ impl InUse {
     }
 }
 
-fn set_channels(counts: &mut Counts, used: &mut Used, channels: u64) {
-    if let Some((_, all)) = counts.users.get_mut(&used.user) {
-        *all = *all - used.channels + channels;
+fn set_channels(counts: &mut UsageCounts, connection: &mut CountedConnection, channels: u64) {
+    if let Some((_, all)) = counts.users.get_mut(&connection.user) {
+        *all = *all - connection.channels + channels;
     }
-    used.channels = channels;
+    connection.channels = channels;
 }
 
 fn not_allowed(text: String) -> Refusal {
@@ -223,35 +223,38 @@ impl AccessControl<'_> {
     /// Connections or channels have come or gone.
     pub(crate) fn usage_changed(self) {
         if self.node.metadata().table().read().has_limits() {
-            self.node.access.in_use.kick();
+            self.node.access.usage.notify_changed();
         }
     }
 
     /// Tells a node that is linked now.
-    pub(crate) fn tell_usage(self, peer: NodeId) {
-        let to_peer = |usage: &Usage| self.node.send_to_node(peer, ToNode::Usage(usage.clone()));
-        self.node.access.in_use.told.repeat(to_peer);
+    pub(crate) fn send_usage_to(self, peer: NodeId) {
+        let to_peer = |usage: &Usage| {
+            self.node
+                .send_to_node(peer, NodeMessage::Usage(usage.clone()))
+        };
+        self.node.access.usage.broadcaster.resend(to_peer);
     }
 
     fn limited_usage(self) -> Usage {
         self.node
             .access
-            .in_use
+            .usage
             .limited(&self.node.metadata().table().read())
     }
 }
 
 /// Tells the other nodes what changes, until the node stops.
-pub(crate) async fn tell(node: Arc<Node>) {
+pub(crate) async fn broadcast_usage(node: Arc<Node>) {
     loop {
-        node.access.in_use.changed.notified().await;
+        node.access.usage.changed.notified().await;
         if node.is_stopping() {
             return;
         }
-        let to_all = |usage: &Usage| node.send_to_linked(&ToNode::Usage(usage.clone()));
-        let now = || node.access().limited_usage();
-        node.access.in_use.told.update(now, to_all);
-        tokio::time::sleep(TELL_PAUSE).await;
+        let to_all = |usage: &Usage| node.send_to_linked(&NodeMessage::Usage(usage.clone()));
+        let current = || node.access().limited_usage();
+        node.access.usage.broadcaster.update(current, to_all);
+        tokio::time::sleep(BROADCAST_INTERVAL).await;
     }
 }
 
@@ -259,13 +262,13 @@ pub(crate) async fn tell(node: Arc<Node>) {
 mod tests {
     use super::*;
 
-    fn bounds(vhost: Option<u64>, user: Option<u64>) -> ConnectionBounds {
-        ConnectionBounds { vhost, user }
+    fn bounds(vhost: Option<u64>, user: Option<u64>) -> ConnectionLimits {
+        ConnectionLimits { vhost, user }
     }
 
     #[test]
-    fn connections_count_on_all_nodes_and_not_twice() {
-        let in_use = InUse::default();
+    fn connection_limits_include_latest_peer_report() {
+        let in_use = UsageTracker::default();
         let open = |bounds| in_use.open("v", "u", bounds, true);
         let none = bounds(None, None);
         let first = open(none).unwrap().unwrap();
@@ -278,18 +281,18 @@ mod tests {
         in_use.close(second);
         let second = open(two).unwrap().unwrap();
         in_use.close(first);
-        let told = |connections| Usage {
+        let report = |connections| Usage {
             vhosts: vec![("v".into(), connections)],
             users: vec![("u".into(), connections, 5)],
         };
-        in_use.heard(NodeId(2), Some(told(3)));
+        in_use.set_peer_usage(NodeId(2), Some(report(3)));
         assert_eq!(
             open(bounds(Some(9), Some(4))).unwrap_err().text,
             "connection refused for user 'u': user connection limit (4) is reached"
         );
-        in_use.heard(NodeId(2), Some(told(2)));
+        in_use.set_peer_usage(NodeId(2), Some(report(2)));
         in_use.close(open(bounds(Some(4), Some(4))).unwrap().unwrap());
-        in_use.heard(NodeId(2), None);
+        in_use.set_peer_usage(NodeId(2), None);
         assert!(open(bounds(Some(0), None)).is_err(), "0 allows none");
         // A user who may not enter is told of the limit first, and is not counted.
         assert!(in_use.open("v", "u", bounds(Some(1), None), false).is_err());
@@ -300,8 +303,8 @@ mod tests {
     }
 
     #[test]
-    fn channels_count_for_their_user() {
-        let in_use = InUse::default();
+    fn channel_limit_spans_all_connections_of_user() {
+        let in_use = UsageTracker::default();
         let open = || {
             in_use
                 .open("v", "u", bounds(None, None), true)

@@ -3,7 +3,7 @@
 //! A login over HTTP counts with each request, since each brings a password. A session that the HTTP API opens for a request counts no second time.
 
 use crate::access::AccessControl;
-use crate::node::inquiry::Inquiry;
+use crate::node::inquiry::AdminRequest;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -13,14 +13,14 @@ use warren_model::NodeId;
 
 /// The protocol that clients log in over.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum LoginOver {
+pub enum LoginProtocol {
     /// AMQP 0-9-1.
     Amqp,
     /// The HTTP API.
     Http,
 }
 
-impl LoginOver {
+impl LoginProtocol {
     /// RabbitMQ's name.
     fn name(self) -> &'static str {
         match self {
@@ -42,12 +42,12 @@ pub struct LoginCount {
 
 /// By protocol. One over which nobody has tried is not there.
 #[derive(Debug, Default)]
-pub(crate) struct LoginCounts(Mutex<BTreeMap<LoginOver, LoginCount>>);
+pub(crate) struct LoginCounts(Mutex<BTreeMap<LoginProtocol, LoginCount>>);
 
 impl LoginCounts {
-    pub(crate) fn count(&self, over: LoginOver, succeeded: bool) {
+    pub(crate) fn count(&self, protocol: LoginProtocol, succeeded: bool) {
         let mut all = self.0.lock();
-        let count = all.entry(over).or_default();
+        let count = all.entry(protocol).or_default();
         if succeeded {
             count.succeeded += 1;
         } else {
@@ -56,39 +56,41 @@ impl LoginCounts {
     }
 
     /// The counts, by RabbitMQ's names of the protocols.
-    pub(crate) fn told(&self) -> BTreeMap<String, LoginCount> {
+    pub(crate) fn snapshot(&self) -> BTreeMap<String, LoginCount> {
         let all = self.0.lock();
-        let named = all.iter().map(|(over, count)| (over.name().into(), *count));
+        let named = all
+            .iter()
+            .map(|(protocol, count)| (protocol.name().into(), *count));
         named.collect()
     }
 
     /// Begins anew.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn reset(&self) {
         self.0.lock().clear();
     }
 }
 
 impl AccessControl<'_> {
     /// Counts a login at this node.
-    pub fn count_login(self, over: LoginOver, succeeded: bool) {
-        self.node.access.login_counts.count(over, succeeded);
+    pub fn count_login(self, protocol: LoginProtocol, succeeded: bool) {
+        self.node.access.login_counts.count(protocol, succeeded);
     }
 
     /// Logins at a node since its start, or since they were forgotten, by protocol; `None` if it does not answer in time.
     pub async fn logins_at(
         self,
         node: NodeId,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Option<BTreeMap<String, LoginCount>> {
         self.node
-            .ask(node, &Inquiry::Logins, Instant::now() + deadline)
+            .admin_request(node, &AdminRequest::Logins, Instant::now() + timeout)
             .await
     }
 
     /// Lets a node count logins anew. `None` if it does not answer in time.
-    pub async fn forget_logins_at(self, node: NodeId, deadline: Duration) -> Option<()> {
+    pub async fn reset_logins_at(self, node: NodeId, timeout: Duration) -> Option<()> {
         self.node
-            .ask(node, &Inquiry::ForgetLogins, Instant::now() + deadline)
+            .admin_request(node, &AdminRequest::ForgetLogins, Instant::now() + timeout)
             .await
     }
 }
@@ -98,26 +100,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logins_are_counted_by_protocol_and_outcome_until_they_are_forgotten() {
+    fn logins_are_counted_by_protocol_and_outcome_until_reset() {
         let counts = LoginCounts::default();
-        assert!(counts.told().is_empty());
-        for (over, succeeded) in [
-            (LoginOver::Http, true),
-            (LoginOver::Amqp, false),
-            (LoginOver::Http, false),
-            (LoginOver::Http, true),
+        assert!(counts.snapshot().is_empty());
+        for (protocol, succeeded) in [
+            (LoginProtocol::Http, true),
+            (LoginProtocol::Amqp, false),
+            (LoginProtocol::Http, false),
+            (LoginProtocol::Http, true),
         ] {
-            counts.count(over, succeeded);
+            counts.count(protocol, succeeded);
         }
         let expected = [("amqp091", 0, 1), ("http", 2, 1)];
-        let told = counts.told();
+        let snapshot = counts.snapshot();
         assert!(
-            told.iter()
+            snapshot
+                .iter()
                 .map(|(name, count)| (name.as_str(), count.succeeded, count.failed))
                 .eq(expected),
-            "{told:?}"
+            "{snapshot:?}"
         );
-        counts.forget();
-        assert!(counts.told().is_empty());
+        counts.reset();
+        assert!(counts.snapshot().is_empty());
     }
 }

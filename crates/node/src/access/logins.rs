@@ -9,7 +9,7 @@
 //!   is refused unseen. Once it is known, it waits in no line.
 //! - Guessing is slow: it takes turns at those places, behind everybody with fewer wrong logins of
 //!   late ([`crate::access::wrong_logins`]), and wrong passwords beyond so many a minute are
-//!   answered [`LATE`]. Where a user's password is being guessed at, the right one is late, too
+//!   answered [`FAILURE_DELAY`]. Where a user's password is being guessed at, the right one is late, too
 //!   ([`crate::access::guesses`]).
 //! - Neither what is answered nor when tells whether there is a user: where there is no password to
 //!   check, as much work is done for nothing.
@@ -19,11 +19,11 @@
 //!   or user is another login. Memory is bounded: each user has one right login.
 
 use crate::access::AccessControl;
-use crate::access::credentials::{draw_salt, hash_in_vain, hash_password, verify_password};
-use crate::access::guesses::{Attempt, Guesses};
-use crate::access::remembered::Remembered;
-use crate::access::turns::Turns;
-use crate::access::wrong_logins::{Source, WrongLogins};
+use crate::access::credentials::{dummy_hash, generate_salt, hash_password, verify_password};
+use crate::access::guesses::{GuessTracker, LoginAttempt};
+use crate::access::remembered::LoginCache;
+use crate::access::turns::PrioritySemaphore;
+use crate::access::wrong_logins::{FailedLogins, LoginSource};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -34,72 +34,72 @@ use warren_model::command::{PasswordHashing, User};
 
 /// How much later a wrong login is answered when there were too many. Less than clients wait for an
 /// answer.
-const LATE: Duration = Duration::from_secs(1);
+const FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Right logins of users who are gone are looked for when there are as many, or twice as many, and so on.
-const PRUNED_FROM: usize = 1024;
+const PRUNE_THRESHOLD: usize = 1024;
 /// Characters of an unknown user's name that the log shows.
-const NAME_SHOWN: usize = 255;
+const LOGGED_NAME_MAX: usize = 255;
 
 /// Remembered logins and recent failures.
 pub(crate) struct Logins {
     /// Places for password hashing.
-    places: Arc<Turns>,
+    hash_permits: Arc<PrioritySemaphore>,
     key: [u8; 32],
-    /// By user, what [`Logins::entry`] makes of its right password.
-    right: Mutex<HashMap<String, [u8; 32]>>,
-    wrong: Remembered,
-    wrong_of_late: WrongLogins,
-    guesses: Guesses,
+    /// By user, what [`Logins::fingerprint`] makes of its right password.
+    correct: Mutex<HashMap<String, [u8; 32]>>,
+    wrong: LoginCache,
+    recent_failures: FailedLogins,
+    guesses: GuessTracker,
 }
 
 /// The immediate outcome of a login.
-pub(crate) enum Begun {
+pub(crate) enum LoginStep {
     /// It is decided.
     Done(Result<(), String>),
     /// The password has to be checked with [`crate::AccessControl::check_login`].
-    Check(Box<Check>),
+    Check(Box<PendingLogin>),
 }
 
 /// A login that is to be checked.
-pub(crate) struct Check {
+pub(crate) struct PendingLogin {
     user: String,
     password: Vec<u8>,
-    expected: Expected,
-    entry: [u8; 32],
-    source: Source,
-    attempt: Attempt,
+    expected: StoredCredential,
+    fingerprint: [u8; 32],
+    source: LoginSource,
+    attempt: LoginAttempt,
     /// The password is known to be right, and this is to be told only after so long.
-    pause: Option<Duration>,
+    delay: Option<Duration>,
 }
 
 /// The value that a password is compared with.
 #[derive(Clone)]
-enum Expected {
+enum StoredCredential {
     /// The user's stored hash.
     Hash(PasswordHashing, Vec<u8>),
     /// Nobody gets in with any password, and why.
-    Nothing(String),
+    Denied(String),
 }
 
-impl Expected {
+impl StoredCredential {
     fn hash(&self) -> &[u8] {
         match self {
             Self::Hash(_, hash) => hash,
-            Self::Nothing(_) => &[],
+            Self::Denied(_) => &[],
         }
     }
 
     /// Whether the password is right, as far as that takes no time to tell.
-    fn is_plainly_right(&self, password: &[u8]) -> bool {
+    fn matches_cheap_hash(&self, password: &[u8]) -> bool {
         match self {
-            Self::Hash(PasswordHashing::Argon2id, _) | Self::Nothing(_) => false,
+            Self::Hash(PasswordHashing::Argon2id, _) | Self::Denied(_) => false,
             Self::Hash(hashing, hash) => verify_password(*hashing, hash, password),
         }
     }
 
     /// Whether the password is right. One that is not takes as long as any other.
-    fn is_right(&self, password: &[u8]) -> bool {
-        let (is_right, is_quick) = match self {
+    fn is_correct(&self, password: &[u8]) -> bool {
+        let (is_correct, is_cheap) = match self {
             Self::Hash(hashing @ PasswordHashing::Argon2id, hash) => {
                 (verify_password(*hashing, hash, password), false)
             }
@@ -107,37 +107,37 @@ impl Expected {
                 hashing @ (PasswordHashing::SaltedSha256 | PasswordHashing::SaltedSha512),
                 hash,
             ) => (verify_password(*hashing, hash, password), true),
-            Self::Nothing(_) => (false, true),
+            Self::Denied(_) => (false, true),
         };
-        if is_quick && !is_right {
-            hash_in_vain(password);
+        if is_cheap && !is_correct {
+            dummy_hash(password);
         }
-        is_right
+        is_correct
     }
 
     /// Why a wrong login is refused, for the log.
     fn refusal(self, user: &str) -> String {
         match self {
             Self::Hash(..) => format!("wrong password for user '{user}'"),
-            Self::Nothing(why) => why,
+            Self::Denied(why) => why,
         }
     }
 }
 
 impl Logins {
     pub(crate) fn new(key: [u8; 32]) -> Self {
-        let processors = std::thread::available_parallelism().map_or(1, |n| n.get());
+        let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
         Self {
-            places: Turns::new((processors / 2).max(1)),
+            hash_permits: PrioritySemaphore::new((cpus / 2).max(1)),
             key,
-            right: Mutex::default(),
-            wrong: Remembered::default(),
-            wrong_of_late: WrongLogins::default(),
-            guesses: Guesses::default(),
+            correct: Mutex::default(),
+            wrong: LoginCache::default(),
+            recent_failures: FailedLogins::default(),
+            guesses: GuessTracker::default(),
         }
     }
 
-    fn entry(&self, user: &[u8], password: &[u8], hash: &[u8]) -> [u8; 32] {
+    fn fingerprint(&self, user: &[u8], password: &[u8], hash: &[u8]) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
         for part in [user, password, hash] {
             hasher.update(&(part.len() as u64).to_le_bytes());
@@ -147,20 +147,20 @@ impl Logins {
     }
 
     /// The remembered verdict on a login.
-    fn known(&self, user: &str, entry: &[u8; 32], now: Instant) -> Option<bool> {
-        if self.right.lock().get(user) == Some(entry) {
+    fn cached_result(&self, user: &str, fingerprint: &[u8; 32], now: Instant) -> Option<bool> {
+        if self.correct.lock().get(user) == Some(fingerprint) {
             return Some(true);
         }
-        self.wrong.has(entry, now).then_some(false)
+        self.wrong.touch(fingerprint, now).then_some(false)
     }
 
     /// `is_user` tells whose logins are worth keeping.
-    fn remember_right(&self, user: String, entry: [u8; 32], is_user: impl Fn(&str) -> bool) {
-        let mut right = self.right.lock();
-        if right.len() >= PRUNED_FROM && right.len().is_power_of_two() {
-            right.retain(|user, _| is_user(user));
+    fn cache_correct(&self, user: String, fingerprint: [u8; 32], is_user: impl Fn(&str) -> bool) {
+        let mut correct = self.correct.lock();
+        if correct.len() >= PRUNE_THRESHOLD && correct.len().is_power_of_two() {
+            correct.retain(|user, _| is_user(user));
         }
-        right.insert(user, entry);
+        correct.insert(user, fingerprint);
     }
 }
 
@@ -173,144 +173,150 @@ impl AccessControl<'_> {
         peer: IpAddr,
     ) -> Result<(), String> {
         match self.begin_login(user, password, peer) {
-            Begun::Done(verdict) => verdict,
-            Begun::Check(check) => self.check_login(check).await,
+            LoginStep::Done(verdict) => verdict,
+            LoginStep::Check(check) => self.check_login(check).await,
         }
     }
 
     /// Begins a login.
-    pub(crate) fn begin_login(self, user: &[u8], password: &[u8], peer: IpAddr) -> Begun {
+    pub(crate) fn begin_login(self, user: &[u8], password: &[u8], peer: IpAddr) -> LoginStep {
         let (logins, now) = (&self.node.access.logins, Instant::now());
-        let expected = self.expected_of(user, password, peer);
+        let expected = self.stored_credential(user, password, peer);
         let name = String::from_utf8_lossy(user).into_owned();
-        if self.hashes_quickly()
-            && !matches!(expected, Expected::Hash(PasswordHashing::Argon2id, _))
+        if self.uses_cheap_hashing()
+            && !matches!(
+                expected,
+                StoredCredential::Hash(PasswordHashing::Argon2id, _)
+            )
         {
-            let is_right = expected.is_plainly_right(password);
-            return Begun::Done(
-                is_right
+            let is_correct = expected.matches_cheap_hash(password);
+            return LoginStep::Done(
+                is_correct
                     .then_some(())
                     .ok_or_else(|| expected.refusal(&name)),
             );
         }
-        let entry = logins.entry(user, password, expected.hash());
-        let source = logins.wrong_of_late.source(user, peer);
-        let is_right =
-            logins.known(&name, &entry, now) == Some(true) || expected.is_plainly_right(password);
-        let attempt = logins.guesses.attempt(&entry, user, peer);
-        let a_minute = self.node.settings().login_failures_a_minute;
-        let mut pause = None;
-        if is_right {
-            pause = logins.guesses.pause(attempt, a_minute, now);
-            if pause.is_none() {
-                logins.guesses.let_in(attempt, now);
-                return Begun::Done(Ok(()));
+        let fingerprint = logins.fingerprint(user, password, expected.hash());
+        let source = logins.recent_failures.source(user, peer);
+        let is_correct = logins.cached_result(&name, &fingerprint, now) == Some(true)
+            || expected.matches_cheap_hash(password);
+        let attempt = logins.guesses.attempt(&fingerprint, user, peer);
+        let per_minute = self.node.settings().login_failures_per_minute;
+        let mut delay = None;
+        if is_correct {
+            delay = logins.guesses.delay(attempt, per_minute, now);
+            if delay.is_none() {
+                logins.guesses.record_accepted(attempt, now);
+                return LoginStep::Done(Ok(()));
             }
         }
-        Begun::Check(Box::new(Check {
+        LoginStep::Check(Box::new(PendingLogin {
             user: name,
             password: password.to_vec(),
             expected,
-            entry,
+            fingerprint,
             source,
             attempt,
-            pause,
+            delay,
         }))
     }
 
     /// In simulations, whose passwords are no secrets, and which have one thread.
-    fn hashes_quickly(self) -> bool {
+    fn uses_cheap_hashing(self) -> bool {
         self.node.settings().password_hashing != PasswordHashing::Argon2id
     }
 
-    fn has_many_wrong(self, source: Source, now: Instant) -> bool {
-        let a_minute = self.node.settings().login_failures_a_minute;
-        let wrong = &self.node.access.logins.wrong_of_late;
-        wrong.are_many(source, a_minute, now)
+    fn exceeds_failure_limit(self, source: LoginSource, now: Instant) -> bool {
+        let per_minute = self.node.settings().login_failures_per_minute;
+        let wrong = &self.node.access.logins.recent_failures;
+        wrong.reaches_limit(source, per_minute, now)
     }
 
-    fn expected_of(self, user: &[u8], password: &[u8], peer: IpAddr) -> Expected {
+    fn stored_credential(self, user: &[u8], password: &[u8], peer: IpAddr) -> StoredCredential {
         let Ok(name) = std::str::from_utf8(user) else {
-            return Expected::Nothing("the user name is not UTF-8".to_owned());
+            return StoredCredential::Denied("the user name is not UTF-8".to_owned());
         };
         let (hashing, hash) = {
             let table = self.node.metadata().table().read();
             let Some(record) = table.user(name) else {
                 // A made-up name must not fill the log.
-                let shown: String = name.chars().take(NAME_SHOWN).collect();
-                return Expected::Nothing(format!("there is no user '{shown}'"));
+                let shown: String = name.chars().take(LOGGED_NAME_MAX).collect();
+                return StoredCredential::Denied(format!("there is no user '{shown}'"));
             };
             (record.hashing, record.password_hash.clone())
         };
-        if let Err(why) = self.may_come_from(name, peer) {
-            return Expected::Nothing(why);
+        if let Err(why) = self.check_source_address(name, peer) {
+            return StoredCredential::Denied(why);
         }
         if hash.is_empty() || password.is_empty() {
-            return Expected::Nothing(format!("user '{name}' cannot log in without a password"));
+            return StoredCredential::Denied(format!(
+                "user '{name}' cannot log in without a password"
+            ));
         }
-        Expected::Hash(hashing, hash)
+        StoredCredential::Hash(hashing, hash)
     }
 
     /// Checks a login, when there is room for that. The error says why not, for the log.
-    pub(crate) async fn check_login(self, check: Box<Check>) -> Result<(), String> {
-        if let Some(pause) = check.pause {
-            tokio::time::sleep(pause).await;
-        } else if !self.turns_out_right(&check).await {
-            if self.has_many_wrong(check.source, Instant::now()) {
-                tokio::time::sleep(LATE).await;
+    pub(crate) async fn check_login(self, check: Box<PendingLogin>) -> Result<(), String> {
+        if let Some(delay) = check.delay {
+            tokio::time::sleep(delay).await;
+        } else if !self.verify_counted(&check).await {
+            if self.exceeds_failure_limit(check.source, Instant::now()) {
+                tokio::time::sleep(FAILURE_DELAY).await;
             }
             return Err(check.expected.refusal(&check.user));
         }
         let guesses = &self.node.access.logins.guesses;
-        guesses.let_in(check.attempt, Instant::now());
-        self.is_still(&check.user, check.expected.hash())
+        guesses.record_accepted(check.attempt, Instant::now());
+        self.check_unchanged(&check.user, check.expected.hash())
     }
 
     /// The login counts as a wrong one until then.
-    async fn turns_out_right(self, check: &Check) -> bool {
-        let (logins, begun) = (&self.node.access.logins, Instant::now());
-        let rank = logins.wrong_of_late.rank(check.source, begun);
-        logins.wrong_of_late.count(check.source, begun);
+    async fn verify_counted(self, check: &PendingLogin) -> bool {
+        let (logins, started) = (&self.node.access.logins, Instant::now());
+        let rank = logins.recent_failures.rank(check.source, started);
+        logins.recent_failures.count(check.source, started);
         // That a password is wrong may be told from memory wherever it comes from.
-        if logins.wrong.has(&check.entry, begun) {
+        if logins.wrong.touch(&check.fingerprint, started) {
             return false;
         }
-        logins.guesses.count(check.attempt, begun);
-        let is_right = self.is_right(check, rank).await;
-        if is_right {
-            logins.wrong_of_late.forgive(check.source, Instant::now());
-            logins.guesses.forgive(check.attempt, Instant::now());
+        logins.guesses.count(check.attempt, started);
+        let is_correct = self.is_correct(check, rank).await;
+        if is_correct {
+            logins.recent_failures.uncount(check.source, Instant::now());
+            logins.guesses.uncount(check.attempt, Instant::now());
         }
-        is_right
+        is_correct
     }
 
-    async fn is_right(self, check: &Check, rank: u64) -> bool {
-        let turn = self.node.access.logins.places.wait(rank).await;
+    async fn is_correct(self, check: &PendingLogin, rank: u64) -> bool {
+        let permit = self.node.access.logins.hash_permits.acquire(rank).await;
         // Many may have waited with the same login.
         let logins = &self.node.access.logins;
-        if let Some(known) = logins.known(&check.user, &check.entry, Instant::now()) {
-            return known;
+        if let Some(cached) = logins.cached_result(&check.user, &check.fingerprint, Instant::now())
+        {
+            return cached;
         }
-        let (node, user, entry) = (self.node.clone(), check.user.clone(), check.entry);
+        let (node, user, fingerprint) = (self.node.clone(), check.user.clone(), check.fingerprint);
         let (expected, password) = (check.expected.clone(), check.password.clone());
         let hash = move || {
-            let is_right = expected.is_right(&password);
+            let is_correct = expected.is_correct(&password);
             let logins = &node.access.logins;
-            if is_right {
+            if is_correct {
                 let table = node.metadata().table().read();
-                logins.remember_right(user, entry, |user| table.user(user).is_some());
+                logins.cache_correct(user, fingerprint, |user| table.user(user).is_some());
             } else {
-                logins.wrong.add(entry, Instant::now());
+                logins.wrong.insert(fingerprint, Instant::now());
             }
             // The place is taken until here, also if the client has left.
-            drop(turn);
-            is_right
+            drop(permit);
+            is_correct
         };
         tokio::task::spawn_blocking(hash).await.unwrap_or(false)
     }
 
     /// Refuses a user who was changed while the password was checked.
-    fn is_still(self, user: &str, hash: &[u8]) -> Result<(), String> {
+    fn check_unchanged(self, user: &str, hash: &[u8]) -> Result<(), String> {
         let table = self.node.metadata().table().read();
         let same = table.user(user).is_some_and(|u| u.password_hash == hash);
         if same {
@@ -325,10 +331,10 @@ impl AccessControl<'_> {
         if self.node.metadata().table().read().user(user).is_none() {
             return Err(format!("there is no user '{user}'"));
         }
-        self.may_come_from(user, peer)
+        self.check_source_address(user, peer)
     }
 
-    fn may_come_from(self, user: &str, peer: IpAddr) -> Result<(), String> {
+    fn check_source_address(self, user: &str, peer: IpAddr) -> Result<(), String> {
         let only_loopback = self
             .node
             .settings()
@@ -359,15 +365,15 @@ impl AccessControl<'_> {
             return;
         }
         let (hashing, password) = (user.hashing, password.as_bytes().to_vec());
-        let salt = draw_salt(hashing, &mut *self.node.random().lock());
+        let salt = generate_salt(hashing, &mut *self.node.random().lock());
         let hash = move || hash_password(hashing, salt, &password);
         user.password_hash = match hashing {
             PasswordHashing::SaltedSha256 | PasswordHashing::SaltedSha512 => hash(),
             PasswordHashing::Argon2id => {
-                let turn = self.node.access.logins.places.wait(0).await;
+                let permit = self.node.access.logins.hash_permits.acquire(0).await;
                 let hash = move || {
                     let hash = hash();
-                    drop(turn);
+                    drop(permit);
                     hash
                 };
                 // One that could not be made stays empty: nobody logs in with it.
@@ -380,16 +386,17 @@ impl AccessControl<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::remembered::REMEMBERED;
+    use crate::access::remembered::CACHE_TTL;
 
     #[test]
-    fn what_is_remembered_is_one_password_of_one_hash_and_a_wrong_one_for_a_while() {
+    fn cache_matches_exact_fingerprint_and_failures_expire() {
         let (logins, now) = (Logins::new([1; 32]), Instant::now());
-        let [right, wrong] = [b"p", b"w"].map(|password| logins.entry(b"u", password, b"hash"));
-        let known = |entry, at| logins.known("u", &entry, at);
+        let [right, wrong] =
+            [b"p", b"w"].map(|password| logins.fingerprint(b"u", password, b"hash"));
+        let known = |fingerprint, at| logins.cached_result("u", &fingerprint, at);
         assert_eq!([known(right, now), known(wrong, now)], [None; 2]);
-        logins.remember_right("u".into(), right, |_| true);
-        logins.wrong.add(wrong, now);
+        logins.cache_correct("u".into(), right, |_| true);
+        logins.wrong.insert(wrong, now);
         for (user, password, hash) in [
             ("v", "p", "hash"),
             ("u", "q", "hash"),
@@ -397,22 +404,22 @@ mod tests {
             ("up", "", "hash"),
         ] {
             let [user, password, hash] = [user, password, hash].map(str::as_bytes);
-            assert_eq!(known(logins.entry(user, password, hash), now), None);
+            assert_eq!(known(logins.fingerprint(user, password, hash), now), None);
         }
-        assert_ne!(right, Logins::new([2; 32]).entry(b"u", b"p", b"hash"));
-        assert_eq!(known(wrong, now + REMEMBERED / 2), Some(false));
-        assert_eq!(known(wrong, now + REMEMBERED), Some(false), "it was used");
-        assert_eq!(known(wrong, now + 3 * REMEMBERED), None);
-        assert_eq!(known(right, now + 1000 * REMEMBERED), Some(true));
+        assert_ne!(right, Logins::new([2; 32]).fingerprint(b"u", b"p", b"hash"));
+        assert_eq!(known(wrong, now + CACHE_TTL / 2), Some(false));
+        assert_eq!(known(wrong, now + CACHE_TTL), Some(false), "it was used");
+        assert_eq!(known(wrong, now + 3 * CACHE_TTL), None);
+        assert_eq!(known(right, now + 1000 * CACHE_TTL), Some(true));
     }
 
     #[test]
-    fn right_logins_of_users_who_are_gone_do_not_pile_up() {
+    fn cached_logins_of_deleted_users_are_pruned() {
         let logins = Logins::new([1; 32]);
-        for n in 0..3 * PRUNED_FROM {
-            logins.remember_right(n.to_string(), [0; 32], |user| user == "0");
+        for n in 0..3 * PRUNE_THRESHOLD {
+            logins.cache_correct(n.to_string(), [0; 32], |user| user == "0");
         }
-        let right = logins.right.lock();
-        assert!(right.len() <= PRUNED_FROM && right.contains_key("0"));
+        let right = logins.correct.lock();
+        assert!(right.len() <= PRUNE_THRESHOLD && right.contains_key("0"));
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct AccessState {
     pub(crate) login_counts: login_counts::LoginCounts,
     pub(crate) tickets: tickets::Tickets,
     pub(crate) denials: denials::Denials,
-    pub(crate) in_use: limits::InUse,
+    pub(crate) usage: limits::UsageTracker,
     pub(crate) roster: OnceLock<roster::Roster>,
 }
 
@@ -44,7 +44,7 @@ impl AccessState {
             login_counts: Default::default(),
             tickets: Default::default(),
             denials: Default::default(),
-            in_use: Default::default(),
+            usage: Default::default(),
             roster: OnceLock::new(),
         }
     }

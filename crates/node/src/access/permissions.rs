@@ -37,21 +37,21 @@ const TOPICS_MAX: usize = 64;
 /// A session's compiled patterns. A pattern is taken anew when its text has changed in the table.
 #[derive(Debug, Default)]
 pub(crate) struct Permissions {
-    patterns: Mutex<[Option<Compiled>; 3]>,
+    patterns: Mutex<[Option<CompiledPattern>; 3]>,
     /// By exchange and whether it is about writing.
-    topics: Mutex<BTreeMap<(String, bool), Compiled>>,
+    topics: Mutex<BTreeMap<(String, bool), CompiledPattern>>,
 }
 
 /// A pattern's text, and what it compiles to, if it does.
 #[derive(Debug)]
-struct Compiled {
+struct CompiledPattern {
     text: String,
     pattern: Option<Pattern>,
 }
 
 impl Permissions {
     /// Whether the user may do something with what has this name.
-    pub(crate) fn allow(
+    pub(crate) fn allows(
         &self,
         table: &Table,
         user: &str,
@@ -83,7 +83,7 @@ impl Permissions {
             ("exchange", "") => "amq.default",
             (_, name) => name,
         };
-        if self.allow(table, user, vhost, access, name) {
+        if self.allows(table, user, vhost, access, name) {
             return Ok(());
         }
         Err(Refusal::access_refused(format!(
@@ -222,7 +222,7 @@ impl Permissions {
         };
         let is_topic = table
             .exchange(vhost, exchange)
-            .is_some_and(|known| known.kind == "topic");
+            .is_some_and(|record| record.kind == "topic");
         let writes = access == Access::Write;
         let text = if writes {
             &permission.write
@@ -255,7 +255,7 @@ impl Permissions {
         }
         let compiled = topics
             .entry((exchange.to_owned(), writes))
-            .or_insert_with(|| Compiled {
+            .or_insert_with(|| CompiledPattern {
                 text: String::new(),
                 pattern: None,
             });
@@ -265,7 +265,7 @@ impl Permissions {
                 .replace("{username}", &regex::escape(user))
                 .replace("{vhost}", &regex::escape(vhost));
             let pattern = Pattern::new(&expanded).inspect_err(|error| tracing::warn!(pattern = text, %error, "a topic permission's pattern cannot be used: it allows nothing")).ok();
-            *compiled = Compiled {
+            *compiled = CompiledPattern {
                 text: text.to_owned(),
                 pattern,
             };
@@ -283,9 +283,9 @@ impl Permissions {
         }
         let mut patterns = self.patterns.lock();
         let slot = &mut patterns[access as usize];
-        if slot.as_ref().is_none_or(|known| known.text != text) {
+        if slot.as_ref().is_none_or(|compiled| compiled.text != text) {
             let pattern = Pattern::new(text).inspect_err(|error| tracing::warn!(pattern = text, %error, "a permission pattern cannot be used: it allows nothing")).ok();
-            *slot = Some(Compiled {
+            *slot = Some(CompiledPattern {
                 text: text.to_owned(),
                 pattern,
             });
@@ -310,20 +310,20 @@ impl AccessControl<'_> {
     }
 
     /// Whether a user's messages do not go to a queue that they are routed to, because it may not write to that: never without write checks on queues.
-    pub fn leaves_out(self, table: &Table, user: &str, vhost: &str, queue: &str) -> bool {
+    pub fn skips_queue(self, table: &Table, user: &str, vhost: &str, queue: &str) -> bool {
         self.node.settings().queue_write_checks
-            && !Permissions::default().allow(table, user, vhost, Access::Write, queue)
+            && !Permissions::default().allows(table, user, vhost, Access::Write, queue)
     }
 
     /// Whether a user may declare a queue, publish to it by its name, and read from it.
     pub fn may_send_through(self, user: &str, vhost: &str, queue: &str) -> bool {
         let table = self.node.metadata().table().read();
-        let may = |access| Permissions::default().allow(&table, user, vhost, access, queue);
+        let may = |access| Permissions::default().allows(&table, user, vhost, access, queue);
         let publish = self.check_publish(&table, user, vhost, "", queue.as_bytes());
         may(Access::Configure)
             && may(Access::Read)
             && publish.is_ok()
-            && !self.leaves_out(&table, user, vhost, queue)
+            && !self.skips_queue(&table, user, vhost, queue)
     }
 
     /// Refuses (403) a change of exchanges, queues or bindings that a user may not make over AMQP. Whether the user may see the virtual host is not asked here.
@@ -353,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_match_as_in_rabbitmq_and_follow_their_text() {
+    fn patterns_match_like_rabbitmq_and_recompile_on_change() {
         let p = Permissions::default();
         assert!(p.matches(Access::Read, ".*", "anything"));
         assert!(!p.matches(Access::Read, "", "q"));
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn names_in_topic_patterns_are_text() {
+    fn topic_pattern_placeholders_match_literally() {
         let p = Permissions::default();
         let matches = |text: &str, user: &str, key: &str| {
             Permissions::default().topic_matches("x", true, text, [user, "/"], key)

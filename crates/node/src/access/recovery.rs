@@ -5,12 +5,12 @@
 //! caller decides who may ask: see the server's local socket.
 
 use crate::access::AccessControl;
-use crate::access::audit::Who;
+use crate::access::audit::Actor;
 use std::time::Duration;
-use warren_model::{Command, Outcome};
+use warren_model::{Command, CommandOutcome};
 
 /// How long the cluster may take.
-const DEADLINE: Duration = Duration::from_secs(10);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// AMQP's limit of names.
 const NAME_BYTES_MAX: usize = 255;
 const ADMINISTRATOR: &str = "administrator";
@@ -22,7 +22,7 @@ impl AccessControl<'_> {
         self,
         name: &str,
         password: &str,
-        who: Who,
+        actor: Actor,
     ) -> Result<String, String> {
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             return Err(format!(
@@ -33,25 +33,25 @@ impl AccessControl<'_> {
         if password.is_empty() {
             return Err("an empty password opens nothing: give another one".into());
         }
-        let known = {
+        let existing = {
             let table = self.node.metadata().table().read();
             if table.cluster().is_none() {
                 return Err("this node has not founded or joined a cluster so far".into());
             }
             table.user(name).cloned()
         };
-        let mut user = known.unwrap_or_else(|| self.new_user(name, Vec::new()));
+        let mut user = existing.unwrap_or_else(|| self.new_user(name, Vec::new()));
         if !user.tags.iter().any(|tag| tag == ADMINISTRATOR) {
             user.tags.push(ADMINISTRATOR.into());
         }
         self.set_password(&mut user, password).await;
-        let proposed = self
-            .node
-            .propose_for(&|| who.clone(), Command::PutUser(user), DEADLINE);
+        let proposed =
+            self.node
+                .propose_for(&|| actor.clone(), Command::PutUser(user), RECOVERY_TIMEOUT);
         match proposed.await.map_err(|error| error.to_string())?.outcome {
-            Outcome::Refused(refusal) => return Err(refusal.text),
-            Outcome::Retry => return Err("nodes come and go: try again".into()),
-            Outcome::Done | Outcome::Queue { .. } => {}
+            CommandOutcome::Refused(refusal) => return Err(refusal.text),
+            CommandOutcome::Retry => return Err("nodes come and go: try again".into()),
+            CommandOutcome::Done | CommandOutcome::Queue { .. } => {}
         }
         let from = if self
             .node

@@ -17,7 +17,7 @@ pub(crate) struct Roster(Mutex<Nodes>);
 
 /// Something that has happened to a node.
 #[derive(Debug, PartialEq, Eq)]
-struct Change<'a> {
+struct RosterChange<'a> {
     action: &'static str,
     node: &'a NodeRecord,
     detail: String,
@@ -31,19 +31,19 @@ impl Roster {
 
 fn nodes(table: &Table) -> Nodes {
     let all = table.nodes();
-    all.map(|known| (known.id, known.clone())).collect()
+    all.map(|record| (record.id, record.clone())).collect()
 }
 
-fn changes<'a>(before: &'a Nodes, after: &'a Nodes) -> Vec<Change<'a>> {
+fn changes<'a>(before: &'a Nodes, after: &'a Nodes) -> Vec<RosterChange<'a>> {
     let mut all = Vec::new();
     let mut add = |action, node, detail| {
-        all.push(Change {
+        all.push(RosterChange {
             action,
             node,
             detail,
         });
     };
-    let named = |nodes: &'a Nodes, name: &str| nodes.values().find(|known| known.name == name);
+    let named = |nodes: &'a Nodes, name: &str| nodes.values().find(|record| record.name == name);
     for (id, node) in before {
         // One whose name another one has by now is told of with that one.
         if !after.contains_key(id) && named(after, &node.name).is_none() {
@@ -53,11 +53,11 @@ fn changes<'a>(before: &'a Nodes, after: &'a Nodes) -> Vec<Change<'a>> {
     for (id, node) in after {
         let state = format!("id {id}, incarnation {}", node.incarnation.0);
         match before.get(id) {
-            Some(known) => {
-                let is_other = known.incarnation != node.incarnation;
-                if known.up && !node.up {
+            Some(record) => {
+                let is_other = record.incarnation != node.incarnation;
+                if record.up && !node.up {
                     add("node.down", node, state);
-                } else if node.up && (!known.up || is_other) {
+                } else if node.up && (!record.up || is_other) {
                     add("node.up", node, state);
                 }
             }
@@ -76,12 +76,12 @@ fn changes<'a>(before: &'a Nodes, after: &'a Nodes) -> Vec<Change<'a>> {
 
 impl AccessControl<'_> {
     /// The table's nodes are not what they were: notes them, and tells the audit log as the metadata group's leader.
-    pub(crate) fn note_members(self, roster: &Roster) {
+    pub(crate) fn audit_membership(self, roster: &Roster) {
         let after = nodes(&self.node.metadata().table().read());
         let mut seen = roster.0.lock();
         let before = std::mem::replace(&mut *seen, after);
         if self.node.metadata().leader() == Some(self.node.id()) {
-            for Change {
+            for RosterChange {
                 action,
                 node,
                 detail,
@@ -112,9 +112,9 @@ mod tests {
     }
 
     #[test]
-    fn what_happened_to_nodes_is_told_once_each() {
+    fn each_membership_change_is_reported_once() {
         let before = seen(&[(1, "a", 1, true), (2, "b", 1, true), (3, "c", 4, false)]);
-        let told = |after: &[(u64, &str, u64, bool)]| -> Vec<(&'static str, String)> {
+        let reported = |after: &[(u64, &str, u64, bool)]| -> Vec<(&'static str, String)> {
             let after = seen(after);
             let all = changes(&before, &after);
             all.iter()
@@ -123,13 +123,19 @@ mod tests {
         };
         let is = |action, name: &str| vec![(action, name.to_owned())];
         let (a, b, c) = ((1, "a", 1, true), (2, "b", 1, true), (3, "c", 4, false));
-        assert_eq!(told(&[a, b, c]), []);
-        assert_eq!(told(&[a, b, c, (4, "d", 1, true)]), is("node.join", "d"));
-        assert_eq!(told(&[a, b]), is("node.leave", "c"));
-        assert_eq!(told(&[a, b, (3, "c", 5, true)]), is("node.up", "c"));
-        assert_eq!(told(&[a, b, (3, "c", 4, true)]), is("node.up", "c"));
-        assert_eq!(told(&[a, (2, "b", 2, true), c]), is("node.up", "b"));
-        assert_eq!(told(&[a, (2, "b", 1, false), c]), is("node.down", "b"));
-        assert_eq!(told(&[a, b, (9, "c", 1, true)]), is("node.replace", "c"));
+        assert_eq!(reported(&[a, b, c]), []);
+        assert_eq!(
+            reported(&[a, b, c, (4, "d", 1, true)]),
+            is("node.join", "d")
+        );
+        assert_eq!(reported(&[a, b]), is("node.leave", "c"));
+        assert_eq!(reported(&[a, b, (3, "c", 5, true)]), is("node.up", "c"));
+        assert_eq!(reported(&[a, b, (3, "c", 4, true)]), is("node.up", "c"));
+        assert_eq!(reported(&[a, (2, "b", 2, true), c]), is("node.up", "b"));
+        assert_eq!(reported(&[a, (2, "b", 1, false), c]), is("node.down", "b"));
+        assert_eq!(
+            reported(&[a, b, (9, "c", 1, true)]),
+            is("node.replace", "c")
+        );
     }
 }

@@ -7,7 +7,7 @@
 //! balancer may send each request elsewhere. Tickets end with their issuer's process.
 
 use crate::access::AccessControl;
-use crate::node::inquiry::{Inquiry, TicketId};
+use crate::node::inquiry::{AdminRequest, TicketId};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 
 /// Tickets of one user at one node. One more ends the one that would end first.
-const OF_USER_MAX: usize = 64;
+const TICKETS_PER_USER_MAX: usize = 64;
 
 /// The secret that a client shows instead of a password.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Reads the form that [`Ticket::text`] writes.
+    /// Reads the form that [`Ticket::encode`] writes.
     pub fn parse(text: &str) -> Option<Self> {
         let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (issuer, key) = bytes.split_first_chunk()?;
@@ -42,7 +42,7 @@ impl Ticket {
     }
 
     /// The form for an HTTP header.
-    pub fn text(&self) -> String {
+    pub fn encode(&self) -> String {
         URL_SAFE_NO_PAD.encode([&self.issuer.0.to_be_bytes()[..], &self.key].concat())
     }
 
@@ -64,37 +64,41 @@ impl Ticket {
 pub enum TicketError {
     /// It was never issued, or is over.
     #[error("the login has ended")]
-    Ended,
+    Expired,
     /// It may be good again in a moment.
     #[error("the node that keeps this login does not answer")]
-    IssuerSilent,
+    IssuerUnresponsive,
 }
 
 /// The issuer's half of a ticket.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Stub {
+pub(crate) struct TicketStub {
     user: Vec<u8>,
     sealed_password: Vec<u8>,
 }
 
 /// The stubs of the tickets that a node has issued, each with its end.
 #[derive(Default)]
-pub(crate) struct Tickets(Mutex<BTreeMap<TicketId, (Instant, Stub)>>);
+pub(crate) struct Tickets(Mutex<BTreeMap<TicketId, (Instant, TicketStub)>>);
 
 impl Tickets {
-    fn insert(&self, id: TicketId, stub: Stub, lifetime: Duration) {
+    fn insert(&self, id: TicketId, stub: TicketStub, lifetime: Duration) {
         let (mut all, now) = (self.0.lock(), Instant::now());
         all.retain(|_, (end, _)| *end > now);
         let of_user = all.iter().filter(|(_, (_, kept))| kept.user == stub.user);
         let ends: Vec<_> = of_user.map(|(id, (end, _))| (*end, *id)).collect();
-        if let Some((_, first)) = ends.iter().min().filter(|_| ends.len() >= OF_USER_MAX) {
+        if let Some((_, first)) = ends
+            .iter()
+            .min()
+            .filter(|_| ends.len() >= TICKETS_PER_USER_MAX)
+        {
             all.remove(first);
         }
         all.insert(id, (now + lifetime, stub));
     }
 
     /// The stub of a ticket that has not ended; for the last time if it is to be revoked.
-    pub(crate) fn stub(&self, id: &TicketId, revoke: bool) -> Option<Stub> {
+    pub(crate) fn stub(&self, id: &TicketId, revoke: bool) -> Option<TicketStub> {
         let mut all = self.0.lock();
         let (end, stub) = if revoke {
             all.remove(id)?
@@ -118,7 +122,7 @@ impl AccessControl<'_> {
         OsRng.try_fill_bytes(&mut key)?;
         let issuer = self.node.id();
         let ticket = Ticket { issuer, key };
-        let stub = Stub {
+        let stub = TicketStub {
             user: user.to_vec(),
             sealed_password: ticket.cipher(password),
         };
@@ -130,9 +134,9 @@ impl AccessControl<'_> {
     pub async fn redeem_ticket(
         self,
         ticket: &Ticket,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<(Vec<u8>, Vec<u8>), TicketError> {
-        let stub = self.ask_issuer(ticket, false, deadline).await?;
+        let stub = self.request_stub(ticket, false, timeout).await?;
         Ok((stub.user, ticket.cipher(&stub.sealed_password)))
     }
 
@@ -140,17 +144,17 @@ impl AccessControl<'_> {
     pub async fn revoke_ticket(
         self,
         ticket: &Ticket,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<(), TicketError> {
-        self.ask_issuer(ticket, true, deadline).await.map(drop)
+        self.request_stub(ticket, true, timeout).await.map(drop)
     }
 
-    async fn ask_issuer(
+    async fn request_stub(
         self,
         ticket: &Ticket,
         revoke: bool,
-        deadline: Duration,
-    ) -> Result<Stub, TicketError> {
+        timeout: Duration,
+    ) -> Result<TicketStub, TicketError> {
         let (issuer, id) = (ticket.issuer, ticket.id());
         let is_up = self
             .node
@@ -160,12 +164,16 @@ impl AccessControl<'_> {
             .node(issuer)
             .map(|n| n.up);
         if issuer != self.node.id() && is_up != Some(true) {
-            return Err(TicketError::Ended);
+            return Err(TicketError::Expired);
         }
-        let (inquiry, until) = (Inquiry::Ticket { id, revoke }, Instant::now() + deadline);
-        let answer: Option<Option<Stub>> = self.node.ask(issuer, &inquiry, until).await;
-        answer
-            .ok_or(TicketError::IssuerSilent)?
-            .ok_or(TicketError::Ended)
+        let (request, until) = (
+            AdminRequest::Ticket { id, revoke },
+            Instant::now() + timeout,
+        );
+        let response: Option<Option<TicketStub>> =
+            self.node.admin_request(issuer, &request, until).await;
+        response
+            .ok_or(TicketError::IssuerUnresponsive)?
+            .ok_or(TicketError::Expired)
     }
 }

@@ -10,40 +10,40 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// One of so many turns is for who has waited longest.
-const BY_AGE: u64 = 8;
+const OLDEST_FIRST_PERIOD: u64 = 8;
 
 #[derive(Debug)]
-pub(crate) struct Turns(Mutex<State>);
+pub(crate) struct PrioritySemaphore(Mutex<SemaphoreState>);
 
 #[derive(Debug)]
-struct State {
+struct SemaphoreState {
     free: usize,
-    last: u64,
+    last_number: u64,
     /// By rank and number.
-    waiting: BTreeMap<(u64, u64), oneshot::Sender<Turn>>,
+    waiting: BTreeMap<(u64, u64), oneshot::Sender<Permit>>,
     /// Their ranks, by number.
     ranks: BTreeMap<u64, u64>,
     /// Turns that were passed on.
-    passed: u64,
+    handed_over: u64,
 }
 
-impl State {
-    fn take(&mut self, number: u64) -> Option<oneshot::Sender<Turn>> {
+impl SemaphoreState {
+    fn take(&mut self, number: u64) -> Option<oneshot::Sender<Permit>> {
         let rank = self.ranks.remove(&number)?;
         self.waiting.remove(&(rank, number))
     }
 
-    fn take_next(&mut self) -> Option<oneshot::Sender<Turn>> {
+    fn take_next(&mut self) -> Option<oneshot::Sender<Permit>> {
         let (_, lowest) = *self.waiting.keys().next()?;
         let oldest = *self.ranks.keys().next()?;
-        self.passed += 1;
-        let is_by_age = self.passed.is_multiple_of(BY_AGE);
+        self.handed_over += 1;
+        let is_by_age = self.handed_over.is_multiple_of(OLDEST_FIRST_PERIOD);
         self.take(if is_by_age { oldest } else { lowest })
     }
 }
 
 /// A place in the line, until it is dropped.
-struct Waiter<'a>(&'a Turns, u64);
+struct Waiter<'a>(&'a PrioritySemaphore, u64);
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
@@ -53,50 +53,52 @@ impl Drop for Waiter<'_> {
 
 /// Somebody's turn, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Turn(Option<Arc<Turns>>);
+pub(crate) struct Permit(Option<Arc<PrioritySemaphore>>);
 
-impl Turns {
+impl PrioritySemaphore {
     /// So many at a time.
-    pub(crate) fn new(places: usize) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State {
-            free: places,
-            last: 0,
+    pub(crate) fn new(permits: usize) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(SemaphoreState {
+            free: permits,
+            last_number: 0,
             waiting: BTreeMap::new(),
             ranks: BTreeMap::new(),
-            passed: 0,
+            handed_over: 0,
         })))
     }
 
     /// Waits for a turn.
-    pub(crate) async fn wait(self: &Arc<Self>, rank: u64) -> Turn {
+    pub(crate) async fn acquire(self: &Arc<Self>, rank: u64) -> Permit {
         let (receiver, _waiter) = {
             let mut state = self.0.lock();
             if state.free > 0 {
                 state.free -= 1;
-                return Turn(Some(self.clone()));
+                return Permit(Some(self.clone()));
             }
             let (sender, receiver) = oneshot::channel();
-            state.last += 1;
-            let number = state.last;
+            state.last_number += 1;
+            let number = state.last_number;
             state.waiting.insert((rank, number), sender);
             state.ranks.insert(number, rank);
             (receiver, Waiter(self, number))
         };
         match receiver.await {
-            Ok(turn) => turn,
+            Ok(permit) => permit,
             // Only the turns themselves could have let go of the other end, and they live as long
             // as this call.
-            Err(_) => Turn(None),
+            Err(_) => Permit(None),
         }
     }
 }
 
-impl Drop for Turn {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let Some(turns) = self.0.take() else { return };
+        let Some(semaphore) = self.0.take() else {
+            return;
+        };
         loop {
             let next = {
-                let mut state = turns.0.lock();
+                let mut state = semaphore.0.lock();
                 let next = state.take_next();
                 if next.is_none() {
                     state.free += 1;
@@ -104,7 +106,7 @@ impl Drop for Turn {
                 next
             };
             let Some(next) = next else { return };
-            match next.send(Turn(Some(turns.clone()))) {
+            match next.send(Permit(Some(semaphore.clone()))) {
                 Ok(()) => return,
                 // It has left: this turn is not one that ends.
                 Err(mut unused) => unused.0 = None,
@@ -120,64 +122,71 @@ mod tests {
     use std::pin::Pin;
     use std::task::{Context, Poll, Waker};
 
-    type Waiting<'a> = Pin<Box<dyn Future<Output = Turn> + 'a>>;
+    type Waiting<'a> = Pin<Box<dyn Future<Output = Permit> + 'a>>;
 
-    fn wait(turns: &Arc<Turns>, rank: u64) -> Waiting<'_> {
-        Box::pin(turns.wait(rank))
+    fn wait(semaphore: &Arc<PrioritySemaphore>, rank: u64) -> Waiting<'_> {
+        Box::pin(semaphore.acquire(rank))
     }
 
-    fn poll(waiting: &mut Waiting<'_>) -> Option<Turn> {
+    fn poll(waiting: &mut Waiting<'_>) -> Option<Permit> {
         match waiting
             .as_mut()
             .poll(&mut Context::from_waker(Waker::noop()))
         {
-            Poll::Ready(turn) => Some(turn),
+            Poll::Ready(permit) => Some(permit),
             Poll::Pending => None,
         }
     }
 
     #[test]
-    fn the_lowest_rank_is_next_and_who_has_left_is_passed_over() {
-        let turns = Turns::new(1);
-        let mut turn = poll(&mut wait(&turns, 9));
-        assert!(turn.is_some(), "nobody else is there");
-        let mut waiting: Vec<_> = [5, 0, 5, 2, 1].map(|rank| wait(&turns, rank)).into();
+    fn lowest_rank_goes_first_and_cancelled_waiter_is_skipped() {
+        let semaphore = PrioritySemaphore::new(1);
+        let mut permit = poll(&mut wait(&semaphore, 9));
+        assert!(permit.is_some(), "nobody else is there");
+        let mut waiting: Vec<_> = [5, 0, 5, 2, 1].map(|rank| wait(&semaphore, rank)).into();
         assert!(waiting.iter_mut().all(|w| poll(w).is_none()));
         drop(waiting.remove(1));
         // Ranks 5, 5, 2 and 1 are left.
         for next in [3, 2, 0, 1] {
-            drop(turn);
-            turn = poll(&mut waiting[next]);
-            assert!(turn.is_some(), "{next}");
+            drop(permit);
+            permit = poll(&mut waiting[next]);
+            assert!(permit.is_some(), "{next}");
         }
-        assert!(poll(&mut wait(&turns, 0)).is_none());
-        drop(turn);
-        assert!(poll(&mut wait(&turns, 0)).is_some());
+        assert!(poll(&mut wait(&semaphore, 0)).is_none());
+        drop(permit);
+        assert!(poll(&mut wait(&semaphore, 0)).is_some());
     }
 
     #[test]
-    fn the_highest_rank_has_its_turn_while_lower_ones_keep_coming() {
-        let turns = Turns::new(1);
-        let mut turn = poll(&mut wait(&turns, 0));
-        let mut high = wait(&turns, 9);
+    fn high_rank_is_not_starved_by_low_ranks() {
+        let semaphore = PrioritySemaphore::new(1);
+        let mut permit = poll(&mut wait(&semaphore, 0));
+        let mut high = wait(&semaphore, 9);
         assert!(poll(&mut high).is_none());
-        for passed in 1..=BY_AGE {
-            let mut low = wait(&turns, 0);
+        for passed in 1..=OLDEST_FIRST_PERIOD {
+            let mut low = wait(&semaphore, 0);
             assert!(poll(&mut low).is_none());
-            drop(turn);
-            turn = poll(if passed < BY_AGE { &mut low } else { &mut high });
-            assert!(turn.is_some(), "{passed}");
+            drop(permit);
+            permit = poll(if passed < OLDEST_FIRST_PERIOD {
+                &mut low
+            } else {
+                &mut high
+            });
+            assert!(permit.is_some(), "{passed}");
         }
-        assert!(turns.0.lock().waiting.is_empty(), "the last one has left");
+        assert!(
+            semaphore.0.lock().waiting.is_empty(),
+            "the last one has left"
+        );
     }
 
     #[test]
-    fn a_turn_that_comes_too_late_is_the_next_ones() {
-        let turns = Turns::new(1);
-        let turn = poll(&mut wait(&turns, 0));
-        let [mut first, mut second] = [0, 0].map(|rank| wait(&turns, rank));
+    fn permit_of_cancelled_waiter_passes_to_next() {
+        let semaphore = PrioritySemaphore::new(1);
+        let permit = poll(&mut wait(&semaphore, 0));
+        let [mut first, mut second] = [0, 0].map(|rank| wait(&semaphore, rank));
         assert!(poll(&mut first).is_none() && poll(&mut second).is_none());
-        drop(turn);
+        drop(permit);
         drop(first);
         assert!(poll(&mut second).is_some());
     }

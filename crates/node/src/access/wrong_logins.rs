@@ -20,47 +20,47 @@ const OWN_WEIGHT: f64 = 8.0;
 
 /// Where a login comes from, and as whom: names are kept as hashes, however long they are.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Source {
+pub(crate) struct LoginSource {
     address: Option<IpAddr>,
     user: Option<u64>,
 }
 
 /// A count as of when.
 #[derive(Clone, Copy, Debug)]
-struct Count {
+struct DecayingCount {
     value: f64,
     at: Instant,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct WrongLogins {
-    counts: Mutex<HashMap<Source, Count>>,
-    names: RandomState,
+pub(crate) struct FailedLogins {
+    counts: Mutex<HashMap<LoginSource, DecayingCount>>,
+    name_hasher: RandomState,
 }
 
-impl WrongLogins {
-    pub(crate) fn source(&self, user: &[u8], peer: IpAddr) -> Source {
-        Source {
+impl FailedLogins {
+    pub(crate) fn source(&self, user: &[u8], peer: IpAddr) -> LoginSource {
+        LoginSource {
             address: Some(network(peer)),
-            user: Some(self.names.hash_one(user)),
+            user: Some(self.name_hasher.hash_one(user)),
         }
     }
 
     /// Counts a login that may be wrong.
-    pub(crate) fn count(&self, source: Source, now: Instant) {
+    pub(crate) fn count(&self, source: LoginSource, now: Instant) {
         let mut counts = self.counts.lock();
         if counts.len() + 3 > COUNTS_MAX {
             drop_lower_half(&mut counts, now);
         }
-        for part in source.parts() {
+        for part in source.keys() {
             add(&mut counts, part, 1.0, now);
         }
     }
 
     /// One that was counted was right.
-    pub(crate) fn forgive(&self, source: Source, now: Instant) {
+    pub(crate) fn uncount(&self, source: LoginSource, now: Instant) {
         let mut counts = self.counts.lock();
-        for part in source.parts() {
+        for part in source.keys() {
             if counts.contains_key(&part) {
                 add(&mut counts, part, -1.0, now);
             }
@@ -69,29 +69,29 @@ impl WrongLogins {
 
     /// Whether there are as many a minute as may be, from the address or as the user; never if
     /// `a_minute` is 0.
-    pub(crate) fn are_many(&self, source: Source, a_minute: u32, now: Instant) -> bool {
+    pub(crate) fn reaches_limit(&self, source: LoginSource, per_minute: u32, now: Instant) -> bool {
         let counts = self.counts.lock();
-        let [address, user, _] = source.parts().map(|part| left(&counts, part, now));
-        a_minute > 0 && address.max(user) >= f64::from(a_minute)
+        let [address, user, _] = source.keys().map(|part| current_count(&counts, part, now));
+        per_minute > 0 && address.max(user) >= f64::from(per_minute)
     }
 
     /// The count of a user from an address.
-    pub(crate) fn of(&self, source: Source, now: Instant) -> f64 {
-        left(&self.counts.lock(), source, now)
+    pub(crate) fn get(&self, source: LoginSource, now: Instant) -> f64 {
+        current_count(&self.counts.lock(), source, now)
     }
 
     /// By this logins wait for each other: lower ones go first. A user with few wrong ones passes
     /// the logins of a flood, also from the same address as another user.
-    pub(crate) fn rank(&self, source: Source, now: Instant) -> u64 {
+    pub(crate) fn rank(&self, source: LoginSource, now: Instant) -> u64 {
         let counts = self.counts.lock();
-        let [address, _, both] = source.parts().map(|part| left(&counts, part, now));
+        let [address, _, both] = source.keys().map(|part| current_count(&counts, part, now));
         (address + OWN_WEIGHT * both) as u64
     }
 }
 
-impl Source {
+impl LoginSource {
     /// The same user, from anywhere.
-    pub(crate) fn user_alone(self) -> Self {
+    pub(crate) fn user_only(self) -> Self {
         Self {
             address: None,
             ..self
@@ -99,34 +99,43 @@ impl Source {
     }
 
     /// The address alone, the user alone, and both.
-    fn parts(self) -> [Self; 3] {
-        [Self { user: None, ..self }, self.user_alone(), self]
+    fn keys(self) -> [Self; 3] {
+        [Self { user: None, ..self }, self.user_only(), self]
     }
 }
 
-impl Count {
-    fn left(&self, now: Instant) -> f64 {
+impl DecayingCount {
+    fn value_at(&self, now: Instant) -> f64 {
         let minutes = now.saturating_duration_since(self.at).as_secs_f64() / MINUTE.as_secs_f64();
         self.value * (-minutes).exp()
     }
 }
 
-fn left(counts: &HashMap<Source, Count>, source: Source, now: Instant) -> f64 {
-    counts.get(&source).map_or(0.0, |count| count.left(now))
+fn current_count(
+    counts: &HashMap<LoginSource, DecayingCount>,
+    source: LoginSource,
+    now: Instant,
+) -> f64 {
+    counts.get(&source).map_or(0.0, |count| count.value_at(now))
 }
 
-fn add(counts: &mut HashMap<Source, Count>, source: Source, more: f64, now: Instant) {
-    let value = (left(counts, source, now) + more).max(0.0);
-    counts.insert(source, Count { value, at: now });
+fn add(
+    counts: &mut HashMap<LoginSource, DecayingCount>,
+    source: LoginSource,
+    more: f64,
+    now: Instant,
+) {
+    let value = (current_count(counts, source, now) + more).max(0.0);
+    counts.insert(source, DecayingCount { value, at: now });
 }
 
 /// Makes room, at a cost that is shared by all that it is made for.
-fn drop_lower_half(counts: &mut HashMap<Source, Count>, now: Instant) {
-    let mut values: Vec<f64> = counts.values().map(|count| count.left(now)).collect();
+fn drop_lower_half(counts: &mut HashMap<LoginSource, DecayingCount>, now: Instant) {
+    let mut values: Vec<f64> = counts.values().map(|count| count.value_at(now)).collect();
     let middle = values.len() / 2;
     let (_, median, _) = values.select_nth_unstable_by(middle, f64::total_cmp);
     let median = *median;
-    counts.retain(|_, count| count.left(now) > median);
+    counts.retain(|_, count| count.value_at(now) > median);
 }
 
 /// An IPv6 client has a whole network to choose addresses from.
@@ -149,8 +158,8 @@ mod tests {
     }
 
     #[test]
-    fn a_count_is_of_the_address_and_of_the_user_and_fades() {
-        let (wrong, now) = (WrongLogins::default(), Instant::now());
+    fn failures_count_per_address_and_user_and_decay() {
+        let (wrong, now) = (FailedLogins::default(), Instant::now());
         let source = |user: &str, n| wrong.source(user.as_bytes(), address(n));
         let after = |seconds| now + Duration::from_secs(seconds);
         for _ in 0..10 {
@@ -162,23 +171,27 @@ mod tests {
             ("u", 2, true),
             ("v", 2, false),
         ] {
-            assert_eq!(wrong.are_many(source(user, n), 10, now), many, "{user} {n}");
+            assert_eq!(
+                wrong.reaches_limit(source(user, n), 10, now),
+                many,
+                "{user} {n}"
+            );
         }
-        assert!(!wrong.are_many(source("u", 1), 11, now));
-        assert!(!wrong.are_many(source("u", 1), 0, now), "any number");
-        assert!(wrong.are_many(source("u", 1), 4, after(50)));
-        assert!(!wrong.are_many(source("u", 1), 4, after(60)));
+        assert!(!wrong.reaches_limit(source("u", 1), 11, now));
+        assert!(!wrong.reaches_limit(source("u", 1), 0, now), "any number");
+        assert!(wrong.reaches_limit(source("u", 1), 4, after(50)));
+        assert!(!wrong.reaches_limit(source("u", 1), 4, after(60)));
 
         // Right ones count for as long as they are checked.
         wrong.count(source("w", 3), now);
-        assert!(wrong.are_many(source("w", 3), 1, now));
-        wrong.forgive(source("w", 3), now);
-        assert!(!wrong.are_many(source("w", 3), 1, now));
+        assert!(wrong.reaches_limit(source("w", 3), 1, now));
+        wrong.uncount(source("w", 3), now);
+        assert!(!wrong.reaches_limit(source("w", 3), 1, now));
     }
 
     #[test]
-    fn who_has_had_few_goes_first() {
-        let (wrong, now) = (WrongLogins::default(), Instant::now());
+    fn source_with_fewer_failures_ranks_first() {
+        let (wrong, now) = (FailedLogins::default(), Instant::now());
         let rank = |user: &str, n| wrong.rank(wrong.source(user.as_bytes(), address(n)), now);
         for _ in 0..100 {
             wrong.count(wrong.source(b"u", address(1)), now);
@@ -188,8 +201,8 @@ mod tests {
     }
 
     #[test]
-    fn one_of_a_network_is_all_of_it() {
-        let wrong = WrongLogins::default();
+    fn ipv6_addresses_are_grouped_by_network() {
+        let wrong = FailedLogins::default();
         let source = |peer: &str| wrong.source(b"u", peer.parse().unwrap());
         assert_eq!(source("2001:db8::1"), source("2001:db8::ffff:1:2:3"));
         assert_ne!(source("2001:db8::1"), source("2001:db8:0:1::1"));
@@ -198,8 +211,8 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_who_has_most_stays() {
-        let (wrong, now) = (WrongLogins::default(), Instant::now());
+    fn eviction_keeps_highest_counts() {
+        let (wrong, now) = (FailedLogins::default(), Instant::now());
         let worst = wrong.source(b"u", address(0));
         for _ in 0..5 {
             wrong.count(worst, now);
@@ -208,6 +221,6 @@ mod tests {
             wrong.count(wrong.source(&n.to_le_bytes(), address(n)), now);
         }
         assert!(wrong.counts.lock().len() <= COUNTS_MAX);
-        assert!(wrong.are_many(worst, 5, now));
+        assert!(wrong.reaches_limit(worst, 5, now));
     }
 }

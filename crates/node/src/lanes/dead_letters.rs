@@ -7,36 +7,36 @@
 //! letter. The leader bounds the letters that are under way. The task ends with the leader, whose
 //! successor sends again what the log has as dying.
 
-use super::{LaneMessage, Realm};
+use super::{QueueGroup, WorkerMessage};
 use crate::node::Node;
-use crate::sessions::publisher::courier::{self, Courier, Parcel};
+use crate::sessions::publisher::courier::{self, InternalMessage, InternalPublisher};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
-use warren_model::head::Flags;
+use warren_model::head::RecordFlags;
 use warren_model::message::Message;
-use warren_model::rules::{Overflow, Strategy};
+use warren_model::rules::{DeadLetterStrategy, Overflow};
 use warren_model::{QueueId, QueueRef, planted};
 use warren_protocol::Properties;
 use warren_queue::death::Death;
-use warren_queue::leader::{DeadLetters, Definition};
-use warren_queue::mark::Reason;
-use warren_queue::{DeadLetter, Fate};
+use warren_queue::leader::{DeadLetterBatch, QueueDefinition};
+use warren_queue::mark::DeathReason;
+use warren_queue::{DeadLetter, DeadLetterOutcome};
 use warren_routing::{Publish, Route, Table};
 
 /// How long a target that has refused a letter is left alone, and a node without a lease waits.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The lane's end of the task.
-pub(super) struct Forwarder(mpsc::UnboundedSender<DeadLetters>);
+pub(super) struct DeadLetterForwarder(mpsc::UnboundedSender<DeadLetterBatch>);
 
 /// A target, and a letter's number.
-type Tag = (QueueRef, u64);
+type ForwardTag = (QueueRef, u64);
 
-struct UnderWay {
+struct InFlightLetter {
     queue: QueueId,
     position: u64,
     record: Bytes,
@@ -45,15 +45,15 @@ struct UnderWay {
     /// The record for targets behind an exchange that delays, and those, in order.
     delayed: Option<(Bytes, Vec<QueueId>)>,
     /// Targets that do not have it yet.
-    open: usize,
-    is_tried_once: bool,
-    fate: Fate,
+    pending_targets: usize,
+    is_at_most_once: bool,
+    result: DeadLetterOutcome,
 }
 
-impl UnderWay {
+impl InFlightLetter {
     /// Whether a target that has refused it is still there and bound: unbinding a full queue frees
     /// the letters that wait for it, and those behind them.
-    fn still_goes_to(&self, target: QueueId, node: &Node, route: &mut Route) -> bool {
+    fn still_routes_to(&self, target: QueueId, node: &Node, route: &mut Route) -> bool {
         let table = node.metadata().table().read();
         let letter = (&self.record[..], &self.keys[..]);
         let found = (table.queue_by_id(target))
@@ -90,61 +90,64 @@ fn find_targets(
 
 /// The letters for one target.
 #[derive(Default)]
-struct Line {
+struct TargetBacklog {
     unsent: BTreeSet<u64>,
     sent: usize,
     /// Since a refusal: how many may be sent at once, and from when on.
-    caution: Option<(usize, Instant)>,
+    backoff: Option<(usize, Instant)>,
 }
 
-struct Task {
+struct ForwarderTask {
     node: Arc<Node>,
-    courier: Courier<Tag>,
-    unrouted: VecDeque<DeadLetters>,
-    letters: BTreeMap<u64, UnderWay>,
+    publisher: InternalPublisher<ForwardTag>,
+    unrouted: VecDeque<DeadLetterBatch>,
+    letters: BTreeMap<u64, InFlightLetter>,
     last_letter: u64,
-    lines: BTreeMap<QueueRef, Line>,
-    fates: BTreeMap<QueueId, Vec<(u64, Fate)>>,
+    backlogs: BTreeMap<QueueRef, TargetBacklog>,
+    results: BTreeMap<QueueId, Vec<(u64, DeadLetterOutcome)>>,
     route: Route,
 }
 
-impl Forwarder {
-    pub(super) fn start(node: Arc<Node>, lane: u8, realm: Realm, term: u64) -> Self {
+impl DeadLetterForwarder {
+    pub(super) fn start(node: Arc<Node>, worker: u8, group: QueueGroup, term: u64) -> Self {
         let (sender, mut letters) = mpsc::unbounded_channel();
-        let (report, mut answers) = mpsc::unbounded_channel();
-        let mut task = Task {
-            courier: Courier::start(node.clone(), move |fates| drop(report.send(fates))),
+        let (report, mut outcomes) = mpsc::unbounded_channel();
+        let mut task = ForwarderTask {
+            publisher: InternalPublisher::start(node.clone(), move |results| {
+                drop(report.send(results))
+            }),
             node,
             unrouted: VecDeque::new(),
             letters: BTreeMap::new(),
             last_letter: 0,
-            lines: BTreeMap::new(),
-            fates: BTreeMap::new(),
+            backlogs: BTreeMap::new(),
+            results: BTreeMap::new(),
             route: Route::default(),
         };
         tokio::spawn(async move {
             loop {
-                let waits = !task.unrouted.is_empty() || task.lines.values().any(|l| l.sent == 0);
+                let waits =
+                    !task.unrouted.is_empty() || task.backlogs.values().any(|l| l.sent == 0);
                 tokio::select! {
                     biased;
                     more = letters.recv() => match more {
                         Some(more) => task.unrouted.push_back(more),
                         None => return,
                     },
-                    Some(answers) = answers.recv() => task.answered(answers),
-                    () = sleep(RETRY_PAUSE), if waits => {}
+                    Some(outcomes) = outcomes.recv() => task.handle_outcomes(outcomes),
+                    () = sleep(RETRY_DELAY), if waits => {}
                 }
                 task.route_all();
                 task.send();
-                for (queue, fates) in std::mem::take(&mut task.fates) {
+                for (queue, results) in std::mem::take(&mut task.results) {
                     // Lanes live as long as the node.
-                    let _ = task.node.send_here(
-                        lane,
-                        LaneMessage::Forwarded {
-                            realm,
+                    let _ = task.node.send_to_local_worker(
+                        worker,
+                        WorkerMessage::Forwarded {
+                            group,
                             term,
                             queue,
-                            fates,
+                            results,
                         },
                     );
                 }
@@ -153,17 +156,17 @@ impl Forwarder {
         Self(sender)
     }
 
-    pub(super) fn send(&self, letters: DeadLetters) {
+    pub(super) fn send(&self, letters: DeadLetterBatch) {
         // The task outlives this sender, unless the runtime ends.
         let _ = self.0.send(letters);
     }
 }
 
-impl Task {
+impl ForwarderTask {
     fn route_all(&mut self) {
         let node = self.node.clone();
         while node.metadata().may_route()
-            && let Some(DeadLetters {
+            && let Some(DeadLetterBatch {
                 queue,
                 definition,
                 mut letters,
@@ -181,21 +184,22 @@ impl Task {
                     time_s,
                 );
                 match routed {
-                    Ok((record, keys)) => self.line_up(UnderWay {
+                    Ok((record, keys)) => self.enqueue(InFlightLetter {
                         queue,
                         position: letter.position,
                         delayed: self.delayed(&record),
                         record,
                         keys,
-                        open: self.route.queues.len(),
-                        is_tried_once: definition.rules.strategy() == Some(Strategy::AtMostOnce),
-                        fate: Fate::Unroutable,
+                        pending_targets: self.route.queues.len(),
+                        is_at_most_once: definition.settings.strategy()
+                            == Some(DeadLetterStrategy::AtMostOnce),
+                        result: DeadLetterOutcome::Unroutable,
                     }),
-                    Err(fate) => self
-                        .fates
+                    Err(result) => self
+                        .results
                         .entry(queue)
                         .or_default()
-                        .push((letter.position, fate)),
+                        .push((letter.position, result)),
                 }
             }
         }
@@ -205,25 +209,31 @@ impl Task {
     fn route(
         &mut self,
         table: &Table,
-        from: &Definition,
+        from: &QueueDefinition,
         dead: &DeadLetter,
         time_s: u64,
-    ) -> Result<(Bytes, Vec<Vec<u8>>), Fate> {
-        let to = from.rules.dead_letters.as_ref().ok_or(Fate::Dropped)?;
+    ) -> Result<(Bytes, Vec<Vec<u8>>), DeadLetterOutcome> {
+        let to = from
+            .settings
+            .dead_letters
+            .as_ref()
+            .ok_or(DeadLetterOutcome::Dropped)?;
         let death = Death {
             queue: &from.name,
             reason: dead.reason,
             time_s,
         };
-        let letter = death.letter(&dead.record, to).ok_or(Fate::Unroutable)?;
+        let letter = death
+            .dead_letter(&dead.record, to)
+            .ok_or(DeadLetterOutcome::Unroutable)?;
         find_targets(
             table,
             &from.vhost,
             (&letter.record, &letter.keys),
             &mut self.route,
         )
-        .ok_or(Fate::Unroutable)?;
-        for name in &letter.barred {
+        .ok_or(DeadLetterOutcome::Unroutable)?;
+        for name in &letter.excluded_queues {
             let barred = table
                 .queue(&from.vhost, &String::from_utf8_lossy(name))
                 .map(|queue| queue.id);
@@ -232,19 +242,19 @@ impl Task {
         if self.route.queues.is_empty() {
             // A letter that this full queue has passed on was on its way back from a retry, and
             // goes round in no circle of its own.
-            let is_passed_on = dead.reason == Reason::Maxlen
-                && from.rules.overflow == Overflow::RejectPublishDlx
-                && Flags::of(&dead.record).has(Flags::DEAD_LETTER);
-            return Err(if is_passed_on {
-                Fate::Unroutable
+            let is_rejected_dead_letter = dead.reason == DeathReason::Maxlen
+                && from.settings.overflow == Overflow::RejectPublishDlx
+                && RecordFlags::of(&dead.record).has(RecordFlags::DEAD_LETTER);
+            return Err(if is_rejected_dead_letter {
+                DeadLetterOutcome::Unroutable
             } else {
-                Fate::Dropped
+                DeadLetterOutcome::Dropped
             });
         }
         Ok((letter.record.into(), letter.keys))
     }
 
-    /// See [`UnderWay::delayed`].
+    /// See [`InFlightLetter::delayed`].
     fn delayed(&self, record: &[u8]) -> Option<(Bytes, Vec<QueueId>)> {
         let ids = self.route.queues.iter().map(|target| target.id);
         let ids: Vec<_> = ids.filter(|id| self.route.is_delayed(*id)).collect();
@@ -255,19 +265,19 @@ impl Task {
             .ok()?
             .headers?;
         let mut record = record.to_vec();
-        Flags::of_publish(headers, true).set_in(&mut record);
+        RecordFlags::for_publish(headers, true).set_in(&mut record);
         Some((record.into(), ids))
     }
 
-    fn line_up(&mut self, letter: UnderWay) {
+    fn enqueue(&mut self, letter: InFlightLetter) {
         self.last_letter += 1;
         self.letters.insert(self.last_letter, letter);
         for target in &self.route.queues {
             let target = QueueRef {
                 id: target.id,
-                place: target.place,
+                location: target.place,
             };
-            self.lines
+            self.backlogs
                 .entry(target)
                 .or_default()
                 .unsent
@@ -277,17 +287,17 @@ impl Task {
 
     fn send(&mut self) {
         let now = Instant::now();
-        self.lines
-            .retain(|_, line| line.sent + line.unsent.len() > 0);
-        for (target, line) in &mut self.lines {
-            while line
-                .caution
-                .is_none_or(|(window, from)| line.sent < window && from <= now)
-                && let Some(number) = line.unsent.pop_first()
+        self.backlogs
+            .retain(|_, backlog| backlog.sent + backlog.unsent.len() > 0);
+        for (target, backlog) in &mut self.backlogs {
+            while backlog
+                .backoff
+                .is_none_or(|(window, from)| backlog.sent < window && from <= now)
+                && let Some(number) = backlog.unsent.pop_first()
                 && let Some(letter) = self.letters.get(&number)
             {
-                line.sent += 1;
-                self.courier.send(Parcel {
+                backlog.sent += 1;
+                self.publisher.send(InternalMessage {
                     tag: (*target, number),
                     record: letter.record_for(target.id).clone(),
                     to: *target,
@@ -296,32 +306,33 @@ impl Task {
         }
     }
 
-    fn answered(&mut self, answers: Vec<(Tag, courier::Fate)>) {
-        for ((target, number), answer) in answers {
-            let (Some(line), Some(letter)) =
-                (self.lines.get_mut(&target), self.letters.get_mut(&number))
-            else {
+    fn handle_outcomes(&mut self, outcomes: Vec<(ForwardTag, courier::PublishResult)>) {
+        for ((target, number), outcome) in outcomes {
+            let (Some(backlog), Some(letter)) = (
+                self.backlogs.get_mut(&target),
+                self.letters.get_mut(&number),
+            ) else {
                 continue;
             };
-            line.sent -= 1;
-            if answer == courier::Fate::Taken {
-                letter.fate = Fate::Taken;
-            } else if !letter.is_tried_once
-                && letter.still_goes_to(target.id, &self.node, &mut self.route)
+            backlog.sent -= 1;
+            if outcome == courier::PublishResult::Accepted {
+                letter.result = DeadLetterOutcome::Confirmed;
+            } else if !letter.is_at_most_once
+                && letter.still_routes_to(target.id, &self.node, &mut self.route)
             {
-                line.unsent.insert(number);
-                line.caution = Some((1, Instant::now() + RETRY_PAUSE));
+                backlog.unsent.insert(number);
+                backlog.backoff = Some((1, Instant::now() + RETRY_DELAY));
                 continue;
             }
-            if let Some((window, _)) = &mut line.caution {
+            if let Some((window, _)) = &mut backlog.backoff {
                 *window += 1;
             }
-            letter.open -= 1;
-            if letter.open == 0 {
-                self.fates
+            letter.pending_targets -= 1;
+            if letter.pending_targets == 0 {
+                self.results
                     .entry(letter.queue)
                     .or_default()
-                    .push((letter.position, letter.fate));
+                    .push((letter.position, letter.result));
                 self.letters.remove(&number);
             }
         }

@@ -1,51 +1,57 @@
 //! Proposes the deletions that leaders ask for, and answers those who wait for them.
 
-use super::{Lane, LaneMessage, Realm};
-use crate::access::audit::Who;
-use crate::node::COMMAND_DEADLINE;
-use crate::sessions::client::changed;
-use crate::wire::{Answer, ToSession};
+use super::{QueueGroup, Worker, WorkerMessage};
+use crate::access::audit::Actor;
+use crate::node::COMMAND_TIMEOUT;
+use crate::sessions::client::into_refusal_result;
+use crate::wire::{QueueResponse, ToSession};
 use futures::FutureExt;
 use warren_consensus::ProposeError;
 use warren_model::{Command, Refusal, SessionId};
-use warren_queue::leader::{Deletion, Purpose, WAIT_MAX};
+use warren_queue::leader::{DeletionReason, QueueDeletion, REQUEST_TIMEOUT};
 
-impl Lane {
-    pub(super) fn propose_deletion(&mut self, realm: Realm, term: u64, deletion: Deletion) {
-        let Deletion {
+impl Worker {
+    pub(super) fn propose_deletion(
+        &mut self,
+        group: QueueGroup,
+        term: u64,
+        deletion: QueueDeletion,
+    ) {
+        let QueueDeletion {
             queue,
             definition,
-            purpose,
+            reason: purpose,
             awaited,
         } = deletion;
-        let (node, lane) = (self.node.clone(), self.number);
+        let (node, worker) = (self.node.clone(), self.index);
         let command = |session: Option<SessionId>| Command::DeleteQueue {
             vhost: definition.vhost.to_string(),
             name: definition.name.to_string(),
             only: Some(queue),
             session: session.unwrap_or_else(|| node.own_session()),
         };
-        let (proposed, asked, fenced) = match purpose {
-            Purpose::Unused(with) => (
+        let (proposed, message_count, fenced) = match purpose {
+            DeletionReason::Unused(with) => (
                 node.metadata()
-                    .propose(command(None), COMMAND_DEADLINE)
+                    .propose(command(None), COMMAND_TIMEOUT)
                     .boxed(),
                 None,
                 with,
             ),
-            Purpose::Asked {
+            DeletionReason::Requested {
                 user,
                 peer,
                 messages,
             } => {
-                let who = Who {
+                let actor = Actor {
                     user,
                     peer,
                     via: "amqp",
                 };
                 let command = command(awaited.map(|(session, _)| session));
                 (
-                    node.propose_for(&|| who.clone(), command, WAIT_MAX).boxed(),
+                    node.propose_for(&|| actor.clone(), command, REQUEST_TIMEOUT)
+                        .boxed(),
                     Some(messages),
                     None,
                 )
@@ -55,27 +61,27 @@ impl Lane {
         self.send_events();
         let task = tokio::spawn(async move {
             let result = proposed.await;
-            let may_yet = matches!(
+            let may_still_commit = matches!(
                 result,
                 Err(ProposeError::NoQuorum { .. } | ProposeError::TimedOut { .. })
             );
-            let ended = changed(result);
-            if ended.is_err() {
-                let try_again = may_yet && asked.is_none();
+            let deleted = into_refusal_result(result);
+            if deleted.is_err() {
+                let try_again = may_still_commit && message_count.is_none();
                 // Lanes live as long as the node.
-                let _ = node.send_here(
-                    lane,
-                    LaneMessage::NotDeleted {
-                        realm,
+                let _ = node.send_to_local_worker(
+                    worker,
+                    WorkerMessage::DeletionFailed {
+                        group,
                         term,
                         queue,
                         try_again,
                     },
                 );
             }
-            let answer = answer_of(ended, asked);
+            let response = deletion_response(deleted, message_count);
             if let Some((session, id)) = awaited {
-                node.send_to_session(session, vec![ToSession::Answer { id, answer }]);
+                node.send_to_session(session, vec![ToSession::Response { id, response }]);
             }
         });
         if let Some(session) = fenced {
@@ -89,27 +95,27 @@ impl Lane {
 
     /// Answers when the deletions that a session's releases have led to are done.
     pub(super) fn fence(&mut self, session: SessionId, id: u64) {
-        let (node, answer) = (self.node.clone(), Answer::Done);
+        let (node, response) = (self.node.clone(), QueueResponse::Done);
         let Some(tasks) = self.deletions.remove(&session) else {
-            return self.out.outbox.answer(session, id, answer);
+            return self.out.outbox.respond(session, id, response);
         };
         tokio::spawn(async move {
             // Each reports its own failure.
             futures::future::join_all(tasks).await;
-            node.send_to_session(session, vec![ToSession::Answer { id, answer }]);
+            node.send_to_session(session, vec![ToSession::Response { id, response }]);
         });
     }
 }
 
 /// `asked`: a client has asked for the deletion, of a queue with so many messages.
-fn answer_of(ended: Result<(), Refusal>, asked: Option<u64>) -> Answer {
-    match (ended, asked) {
-        (Ok(()), Some(messages)) => Answer::Counted(messages),
-        (Err(Refusal { code, text }), Some(_)) => Answer::Refused { code, text },
-        (Ok(()), None) => Answer::Done,
+fn deletion_response(deleted: Result<(), Refusal>, message_count: Option<u64>) -> QueueResponse {
+    match (deleted, message_count) {
+        (Ok(()), Some(messages)) => QueueResponse::MessageCount(messages),
+        (Err(Refusal { code, text }), Some(_)) => QueueResponse::Refused { code, text },
+        (Ok(()), None) => QueueResponse::Done,
         (Err(refusal), None) => {
             tracing::warn!(error = %refusal.text, "an unused queue could not be deleted");
-            Answer::Done
+            QueueResponse::Done
         }
     }
 }

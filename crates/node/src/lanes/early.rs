@@ -4,72 +4,75 @@
 //! caught up, and with it all that must stay behind it: later messages of its session, and news of
 //! its node as a whole. Everybody else goes on.
 
-use super::{Lane, LaneMessage, ShardMessage};
+use super::{ShardMessage, Worker, WorkerMessage};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, SessionId};
 
 /// How long a message waits for the table. Its queue counts as deleted then.
-const CATCH_UP: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub(super) struct Early {
+pub(super) struct DeferredMessages {
     /// In order, each with the end of its wait.
-    messages: Vec<(Instant, LaneMessage)>,
+    messages: Vec<(Instant, WorkerMessage)>,
     /// Their senders: sessions, and nodes as a whole.
     senders: BTreeSet<(NodeId, Option<SessionId>)>,
 }
 
-impl Early {
-    fn holds_up(&self, (node, session): (NodeId, Option<SessionId>)) -> bool {
+impl DeferredMessages {
+    fn blocks(&self, (node, session): (NodeId, Option<SessionId>)) -> bool {
         let first = self.senders.range((node, None)..).next();
         first.is_some_and(|(other, first)| *other == node && (first.is_none() || session.is_none()))
             || self.senders.contains(&(node, session))
     }
 }
 
-impl Lane {
+impl Worker {
     /// Handles a message now, or puts it aside.
-    pub(super) fn admit(&mut self, message: LaneMessage) {
-        self.admit_until(self.node.started() + self.now.steady + CATCH_UP, message);
+    pub(super) fn handle_or_defer(&mut self, message: WorkerMessage) {
+        self.handle_or_defer_until(
+            self.node.started() + self.now.monotonic + CATCH_UP_TIMEOUT,
+            message,
+        );
     }
 
     /// The table has caught up with a message, or its wait is over.
-    pub(super) fn admit_early(&mut self) {
-        for (until, message) in std::mem::take(&mut self.early).messages {
-            self.admit_until(until, message);
+    pub(super) fn retry_deferred(&mut self) {
+        for (until, message) in std::mem::take(&mut self.deferred).messages {
+            self.handle_or_defer_until(until, message);
         }
     }
 
-    fn admit_until(&mut self, until: Instant, message: LaneMessage) {
-        let (sender, queue) = if let LaneMessage::Owner(call) = &message {
+    fn handle_or_defer_until(&mut self, until: Instant, message: WorkerMessage) {
+        let (sender, queue) = if let WorkerMessage::Session(call) = &message {
             (
                 (call.session().node, Some(call.session())),
                 call.newest_queue(),
             )
-        } else if let LaneMessage::PeerGone(node, _)
-        | LaneMessage::Shard(_, ShardMessage::Reattached { node, .. }) = &message
+        } else if let WorkerMessage::PeerGone(node, _)
+        | WorkerMessage::Shard(_, ShardMessage::Reattached { node, .. }) = &message
         {
             ((*node, None), None)
         } else {
             return self.handle(message);
         };
-        if !self.early.holds_up(sender) {
+        if !self.deferred.blocks(sender) {
             let index = queue.map_or(0, |queue| queue.created_at());
             if index <= self.node.metadata().table().version() || Instant::now() >= until {
                 return self.handle(message);
             }
-            if self.early.messages.is_empty() {
+            if self.deferred.messages.is_empty() {
                 self.wake_when_applied(index, until);
             }
         }
-        self.early.senders.insert(sender);
-        self.early.messages.push((until, message));
+        self.deferred.senders.insert(sender);
+        self.deferred.messages.push((until, message));
     }
 
     fn wake_when_applied(&self, index: u64, until: Instant) {
-        let (node, lane) = (self.node.clone(), self.number);
+        let (node, worker) = (self.node.clone(), self.index);
         tokio::spawn(async move {
             node.metadata()
                 .wait_applied(index, until - Instant::now())
@@ -79,7 +82,7 @@ impl Lane {
                 tokio::time::sleep_until(until).await;
             }
             // Lanes live as long as the node.
-            let _ = node.send_here(lane, LaneMessage::CaughtUp);
+            let _ = node.send_to_local_worker(worker, WorkerMessage::CaughtUp);
         });
     }
 }
@@ -89,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_holds_up_itself_and_news_of_its_node_holds_up_all_of_that() {
+    fn deferred_session_blocks_itself_and_node_message_blocks_whole_node() {
         let session = |node, number| {
             let node = NodeId(node);
             (
@@ -110,15 +113,15 @@ mod tests {
             node(1),
             node(3),
         ];
-        let mut early = Early::default();
-        early.senders.insert(session(2, 2));
+        let mut deferred = DeferredMessages::default();
+        deferred.senders.insert(session(2, 2));
         assert_eq!(
-            all.map(|s| early.holds_up(s)),
+            all.map(|s| deferred.blocks(s)),
             [false, true, true, false, false, false]
         );
-        early.senders.insert(node(2));
+        deferred.senders.insert(node(2));
         assert_eq!(
-            all.map(|s| early.holds_up(s)),
+            all.map(|s| deferred.blocks(s)),
             [true, true, true, false, false, false]
         );
     }

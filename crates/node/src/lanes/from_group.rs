@@ -1,6 +1,6 @@
 //! The way from a shard's Raft group to its lane: committed entries, leadership, checkpoints.
 
-use super::{Hosted, ShardMessage, state_keys};
+use super::{ShardMessage, ShardReplica, state_keys};
 use crate::node::Node;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -15,69 +15,69 @@ use warren_storage::{Scan, StorageError};
 pub(crate) async fn open_replica(
     node: &Arc<Node>,
     shard: ShardId,
-    found: Option<Vec<NodeId>>,
+    bootstrap: Option<Vec<NodeId>>,
 ) -> Result<(), ShardOpenError> {
     let of_storage = |source| ShardOpenError::Storage { shard, source };
     let store = node.storage().state();
     let stored = state_keys::load(&*store, shard).map_err(of_storage)?;
-    let (hosted, position) = match stored {
-        Some((hosted, position)) => (hosted, Some(position)),
-        None => (Hosted::default(), None),
+    let (loaded, position) = match stored {
+        Some((loaded, position)) => (loaded, Some(position)),
+        None => (ShardReplica::default(), None),
     };
     // Deletes the parts of a view that an earlier process received and did not install.
     store
-        .write_spaces(state_keys::delete_generation(shard, hosted.generation + 1))
+        .write_spaces(state_keys::delete_generation(shard, loaded.generation + 1))
         .map_err(of_storage)?;
-    node.to_shard(shard, ShardMessage::Opened(Box::new(hosted)));
-    let replica = Arc::new(LaneReplica {
+    node.send_to_shard(shard, ShardMessage::Opened(Box::new(loaded)));
+    let replica = Arc::new(WorkerReplicaHandle {
         node: Arc::downgrade(node),
         shard,
         position,
     });
-    node.shards().open(shard, replica, found).await
+    node.shards().open(shard, replica, bootstrap).await
 }
 
 /// The state of a shard, as its group sees it: a way to the shard's lane.
-struct LaneReplica {
+struct WorkerReplicaHandle {
     node: Weak<Node>,
     shard: ShardId,
     position: Option<Bytes>,
 }
 
-impl LaneReplica {
-    fn tell(&self, message: ShardMessage) {
+impl WorkerReplicaHandle {
+    fn send(&self, message: ShardMessage) {
         if let Some(node) = self.node.upgrade() {
-            node.to_shard(self.shard, message);
+            node.send_to_shard(self.shard, message);
         }
     }
 
-    fn ask<T: Send + 'static>(
+    fn request<T: Send + 'static>(
         &self,
-        question: impl FnOnce(oneshot::Sender<Result<T, StorageError>>) -> ShardMessage,
+        make_message: impl FnOnce(oneshot::Sender<Result<T, StorageError>>) -> ShardMessage,
     ) -> BoxFuture<'static, Result<T, StorageError>> {
         let (sender, receiver) = oneshot::channel();
-        self.tell(question(sender));
+        self.send(make_message(sender));
         receiver
-            .map(|answer| answer.unwrap_or(Err(StorageError::Closed)))
+            .map(|response| response.unwrap_or(Err(StorageError::Closed)))
             .boxed()
     }
 }
 
-impl Replica for LaneReplica {
+impl Replica for WorkerReplicaHandle {
     fn position(&self) -> Result<Option<Bytes>, StorageError> {
         Ok(self.position.clone())
     }
 
     fn apply(&self, entries: Vec<Committed>) {
-        self.tell(ShardMessage::Apply(entries));
+        self.send(ShardMessage::Apply(entries));
     }
 
     fn checkpoint(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>> {
-        self.ask(|done| ShardMessage::Checkpoint(position, done))
+        self.request(|done| ShardMessage::Checkpoint(position, done))
     }
 
-    fn view(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
-        self.ask(ShardMessage::View)
+    fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
+        self.request(ShardMessage::CreateSnapshot)
     }
 
     fn stage(
@@ -85,7 +85,7 @@ impl Replica for LaneReplica {
         records: Vec<(Bytes, Bytes)>,
         first: bool,
     ) -> BoxFuture<'static, Result<(), StorageError>> {
-        self.ask(|done| ShardMessage::Stage {
+        self.request(|done| ShardMessage::StageSnapshot {
             records,
             first,
             done,
@@ -93,14 +93,14 @@ impl Replica for LaneReplica {
     }
 
     fn install(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>> {
-        self.ask(|done| ShardMessage::Install(position, done))
+        self.request(|done| ShardMessage::InstallSnapshot(position, done))
     }
 
-    fn forget(&self) -> BoxFuture<'static, Result<(), StorageError>> {
-        self.ask(ShardMessage::Forget)
+    fn delete_state(&self) -> BoxFuture<'static, Result<(), StorageError>> {
+        self.request(ShardMessage::DeleteReplica)
     }
 
     fn leadership(&self, leadership: Leadership) {
-        self.tell(ShardMessage::Leadership(leadership));
+        self.send(ShardMessage::Leadership(leadership));
     }
 }

@@ -1,180 +1,199 @@
 //! A lane's shards: it applies their entries, and begins and ceases to lead them.
 
-use super::{Hosted, Lane, Led, Realm, ShardMessage, lane_at};
+use super::{ActiveLeader, QueueGroup, ShardMessage, ShardReplica, Worker, worker_index_at};
 use crate::node::Node;
 use crate::node::directory::leaders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use warren_consensus::{Committed, Leadership};
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
-use warren_queue::cause::Cause;
-use warren_queue::entry::Span;
-use warren_queue::leader::{Gathering, Leader};
-use warren_queue::shard::Effect;
+use warren_queue::cause::ChangeCause;
+use warren_queue::entry::MessageSpan;
+use warren_queue::leader::{ConsumerRecovery, QueueLeader};
+use warren_queue::shard::ApplyEffect;
 
 /// A leader delivers while a majority has backed it within this time: less than the least time in
 /// which another can be elected.
-pub(crate) const BACKED_WITHIN: Duration = Duration::from_millis(190);
+pub(crate) const LEADER_LEASE: Duration = Duration::from_millis(190);
 
-impl Lane {
-    pub(super) fn shard_message(&mut self, shard: ShardId, message: ShardMessage) {
-        let realm = Realm::Shard(shard);
+impl Worker {
+    pub(super) fn handle_shard_message(&mut self, shard: ShardId, message: ShardMessage) {
+        let group = QueueGroup::Shard(shard);
         match message {
-            ShardMessage::Opened(hosted) => {
-                self.follow(shard);
-                self.shards.insert(shard, *hosted);
+            ShardMessage::Opened(replica) => {
+                self.step_down(shard);
+                self.replicas.insert(shard, *replica);
             }
             ShardMessage::Apply(entries) => self.apply(shard, entries),
             ShardMessage::Leadership(Leadership::Leading { term }) => self.begin_term(shard, term),
-            ShardMessage::Leadership(Leadership::Following { .. }) => self.follow(shard),
+            ShardMessage::Leadership(Leadership::Following { .. }) => self.step_down(shard),
             ShardMessage::Reattached { node, term } => {
-                self.lead_in(realm, term, |leader, turn| leader.reattached(node, turn));
+                self.with_leader_in_term(group, term, |leader, context| {
+                    leader.node_reattached(node, context)
+                });
             }
-            ShardMessage::Contents { term, contents } => {
-                self.lead_in(realm, term, |leader, turn| leader.take_in(&contents, turn));
+            ShardMessage::ReadCompleted { term, contents } => {
+                self.with_leader_in_term(group, term, |leader, context| {
+                    leader.complete_read(&contents, context)
+                });
             }
             ShardMessage::HandingOver(done) => {
-                if let Some(led) = self.led.get_mut(&realm) {
-                    led.hand_overs.push(done);
+                if let Some(active) = self.leaders.get_mut(&group) {
+                    active.hand_overs.push(done);
                 }
-                self.lead(realm, Leader::hand_over);
+                self.with_leader(group, QueueLeader::hand_over);
             }
-            ShardMessage::HandOverFailed { term } => self.lead_in(realm, term, Leader::resume),
-            ShardMessage::Forget(done) => {
-                self.follow(shard);
-                self.forget(shard, done);
+            ShardMessage::HandOverFailed { term } => {
+                self.with_leader_in_term(group, term, QueueLeader::resume)
+            }
+            ShardMessage::DeleteReplica(done) => {
+                self.step_down(shard);
+                self.delete_replica(shard, done);
             }
             ShardMessage::Closed => {
-                self.follow(shard);
-                self.shards.remove(&shard);
+                self.step_down(shard);
+                self.replicas.remove(&shard);
             }
             ShardMessage::Checkpoint(position, done) => self.checkpoint(shard, &position, done),
-            ShardMessage::View(done) => self.view(shard, done),
-            ShardMessage::Stage {
+            ShardMessage::CreateSnapshot(done) => self.create_snapshot(shard, done),
+            ShardMessage::StageSnapshot {
                 records,
                 first,
                 done,
-            } => self.stage(shard, records, first, done),
-            ShardMessage::Install(position, done) => self.install(shard, &position, done),
+            } => self.stage_snapshot(shard, records, first, done),
+            ShardMessage::InstallSnapshot(position, done) => {
+                self.install_snapshot(shard, &position, done)
+            }
         }
     }
 
     fn apply(&mut self, shard: ShardId, entries: Vec<Committed>) {
-        let (realm, node, mut effects) = (Realm::Shard(shard), self.node.clone(), Vec::new());
-        let leads = self.led.contains_key(&realm);
+        let (group, node, mut effects) = (QueueGroup::Shard(shard), self.node.clone(), Vec::new());
+        let leads = self.leaders.contains_key(&group);
         for entry in entries {
             // An entry behind one that makes no sense must not be taken in as if that had been.
-            let intact = |hosted: &&mut Hosted| !hosted.damaged;
-            let Some(hosted) = self.shards.get_mut(&shard).filter(intact) else {
+            let intact = |replica: &&mut ShardReplica| !replica.failed;
+            let Some(replica) = self.replicas.get_mut(&shard).filter(intact) else {
                 return;
             };
             effects.clear();
-            let mut note = |effect| {
-                if let Effect::Caused(span, cause) = effect {
+            let mut on_effect = |effect| {
+                if let ApplyEffect::Caused(span, cause) = effect {
                     trace(&node, span, cause);
                 } else if leads {
                     effects.push(effect);
                 }
             };
-            if let Err(error) = hosted.state.apply(entry.index, &entry.payload, &mut note) {
+            if let Err(error) = replica
+                .state
+                .apply(entry.index, &entry.payload, &mut on_effect)
+            {
                 tracing::error!(shard = shard.0, index = entry.index, %error, "an entry of a shard's log makes no sense: this replica stops");
-                hosted.damaged = true;
-                self.follow(shard);
+                replica.failed = true;
+                self.step_down(shard);
                 return node.stop_shard(shard);
             }
             let log_bytes_max = node.settings().logs.log_bytes_max;
-            hosted.applied_entry(entry.index, &entry.payload, log_bytes_max);
-            self.lead(realm, |leader, turn| {
-                if let Some(took) = leader.applied((entry.term, &entry.payload), &effects, turn) {
+            replica.record_applied(entry.index, &entry.payload, log_bytes_max);
+            self.with_leader(group, |leader, context| {
+                if let Some(took) =
+                    leader.handle_applied((entry.term, &entry.payload), &effects, context)
+                {
                     node.counters().commits.shards.add(took);
                 }
             });
         }
-        self.drop_overtaken_view(shard);
+        self.drop_obsolete_snapshot(shard);
         self.reclaim(shard);
     }
 
     /// This node leads from now on.
     fn begin_term(&mut self, shard: ShardId, term: u64) {
-        self.follow(shard);
-        let (node, realm) = (self.node.clone(), Realm::Shard(shard));
-        let Some(Hosted { state, .. }) = self.shards.get(&shard) else {
+        self.step_down(shard);
+        let (node, group) = (self.node.clone(), QueueGroup::Shard(shard));
+        let Some(ShardReplica { state, .. }) = self.replicas.get(&shard) else {
             return;
         };
         let queues = state.queues().count();
         tracing::info!(shard = shard.0, term, queues, "this node leads the shard");
         let table = node.metadata().table().read();
         // One that is up and not linked yet may be so in a moment.
-        let up = table.nodes().filter(|known| known.up).map(|known| known.id);
-        let missing = up.chain(node.linked()).chain([node.id()]).collect();
+        let up = table
+            .nodes()
+            .filter(|record| record.up)
+            .map(|record| record.id);
+        let missing = up.chain(node.linked_peers()).chain([node.id()]).collect();
         // Sessions whose incarnation has ended, or whose node was forgotten, while nobody led.
         let mut ended: BTreeMap<NodeId, Incarnation> = (state.sessions())
             .filter(|_| self.now.table_is_current)
             .map(|(session, _)| (session.node, session.incarnation))
             .collect();
-        ended.extend(table.nodes().map(|known| (known.id, known.last_ended())));
+        ended.extend(table.nodes().map(|record| (record.id, record.last_ended())));
         drop(table);
         let earlier = node.leaders().get(shard).map(|leader| leader.node);
-        let earlier = earlier.and_then(|id| Some((id, node.transport()?.heard(id)?)));
-        let gathering = Gathering::new(missing, earlier, self.now.steady);
-        let leader = Leader::of_shard((shard, term), state, gathering);
-        self.led.insert(
-            realm,
-            Led {
+        let earlier = earlier.and_then(|id| Some((id, node.transport()?.datagrams_received(id)?)));
+        let recovery = ConsumerRecovery::new(missing, earlier, self.now.monotonic);
+        let leader = QueueLeader::for_shard((shard, term), state, recovery);
+        self.leaders.insert(
+            group,
+            ActiveLeader {
                 leader,
-                ..Led::default()
+                ..ActiveLeader::default()
             },
         );
-        self.lead(realm, |leader, turn| {
+        self.with_leader(group, |leader, context| {
             for (node, incarnation) in ended {
-                leader.incarnation_ended(node, incarnation, turn);
+                leader.incarnation_ended(node, incarnation, context);
             }
         });
-        self.check_backing();
-        node.elected(shard);
+        self.refresh_leader_leases();
+        node.on_elected(shard);
         // First this, so that the lane is told of each queue that the table gets behind its look.
         leaders::announce(&node, shard, term);
-        self.revise(realm);
+        self.reconcile(group);
     }
 
     /// This node does not lead (any more): its queues are the next leader's.
-    pub(super) fn follow(&mut self, shard: ShardId) {
-        if let Some(Led { leader, .. }) = self.led.remove(&Realm::Shard(shard)) {
+    pub(super) fn step_down(&mut self, shard: ShardId) {
+        if let Some(ActiveLeader { leader, .. }) = self.leaders.remove(&QueueGroup::Shard(shard)) {
             let term = leader.term();
             tracing::info!(shard = shard.0, term, "this node no longer leads the shard");
-            self.node.resigned(shard, term);
+            self.node.on_resigned(shard, term);
         }
     }
 
-    pub(super) fn check_backing(&mut self) {
-        for shard in self.realms().into_iter().filter_map(Realm::shard) {
-            let is_backed = self.node.shards().backed_within(shard, BACKED_WITHIN);
-            self.lead(Realm::Shard(shard), |leader, turn| {
-                leader.set_backed(is_backed, turn)
+    pub(super) fn refresh_leader_leases(&mut self) {
+        for shard in self.groups().into_iter().filter_map(QueueGroup::shard) {
+            let has_lease = self.node.shards().has_leader_lease(shard, LEADER_LEASE);
+            self.with_leader(QueueGroup::Shard(shard), |leader, context| {
+                leader.set_lease_valid(has_lease, context)
             });
         }
     }
 
     /// Brings a leader in line with the table: with the queues that it has, and their rules.
-    pub(super) fn revise(&mut self, realm: Realm) {
-        let (index, mut there): (u64, BTreeSet<QueueId>) = {
-            let (table, place) = (self.node.metadata().table().read(), realm.place(&self.node));
-            let of_lane = table
-                .queues_at(place)
-                .filter(|id| lane_at(*id, place) == self.number);
-            (table.index(), of_lane.collect())
+    pub(super) fn reconcile(&mut self, group: QueueGroup) {
+        let (index, mut in_table): (u64, BTreeSet<QueueId>) = {
+            let (table, location) = (
+                self.node.metadata().table().read(),
+                group.location(&self.node),
+            );
+            let of_worker = table
+                .queues_at(location)
+                .filter(|id| worker_index_at(*id, location) == self.index);
+            (table.index(), of_worker.collect())
         };
-        self.lead(realm, |leader, turn| {
-            let indexed = turn.state.queues().map(|(id, _)| id);
+        self.with_leader(group, |leader, context| {
+            let indexed = context.state.queues().map(|(id, _)| id);
             let known: BTreeSet<QueueId> = indexed.chain(leader.queues()).collect();
             for gone in known
-                .difference(&there)
+                .difference(&in_table)
                 .filter(|id| id.created_at() <= index)
             {
-                leader.deleted(*gone, turn);
+                leader.queue_deleted(*gone, context);
             }
-            while let Some(id) = there.pop_first() {
-                leader.review(id, turn);
+            while let Some(id) = in_table.pop_first() {
+                leader.refresh_queue(id, context);
             }
         });
     }
@@ -183,12 +202,12 @@ impl Lane {
 /// Tells an operator who asks for it what became of messages.
 fn trace(
     node: &Node,
-    Span {
+    MessageSpan {
         queue,
         position,
         count,
-    }: Span,
-    cause: Cause,
+    }: MessageSpan,
+    cause: ChangeCause,
 ) {
     let name = || {
         let table = node.metadata().table().read();

@@ -6,7 +6,7 @@
 //! the moment that a leader has named.
 //! Invariant: a turn waits for no other task or node, and no queue's records are read in it
 //! ([`reads`]) but to move them to the store. Its writes, such as checkpoints, are unsynced.
-//! A message about a queue that the table does not have yet is put aside ([`early`]); any other
+//! A message about a queue that the table does not have yet is put aside ([`deferred`]); any other
 //! queue that the table lacks is deleted.
 
 mod checkpoints;
@@ -24,36 +24,36 @@ mod view;
 mod world;
 
 pub(crate) use from_group::open_replica;
-pub(crate) use leading::BACKED_WITHIN;
-pub(crate) use message::{LaneMessage, ShardMessage};
-pub(crate) use replica::Hosted;
+pub(crate) use leading::LEADER_LEASE;
+pub(crate) use message::{ShardMessage, WorkerMessage};
+pub(crate) use replica::ShardReplica;
 
 use crate::node::Node;
-use crate::node::counters::queue_rows::Told;
-use crate::node::directory::owners::{lane_of, lane_of_shard};
-use crate::wire::{Answer, Ask, Question, ToOwner};
-use dead_letters::Forwarder;
-use early::Early;
+use crate::node::counters::queue_rows::QueueStatsReport;
+use crate::node::directory::owners::{worker_index_of_queue, worker_index_of_shard};
+use crate::wire::{QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader};
+use dead_letters::DeadLetterForwarder;
+use early::DeferredMessages;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
-use warren_model::command::Place;
+use warren_model::command::QueueLocation;
 use warren_model::{QueueId, SessionId, ShardId};
-use warren_queue::leader::{Leader, Now, Output, Turn};
-use world::LaneWorld;
+use warren_queue::leader::{LeaderOutput, QueueLeader, StepContext, StepTime};
+use world::WorkerEnvironment;
 
 /// Messages taken a turn: enough to batch, few enough that a session waits less than a millisecond
 /// for its turn's outcome.
-const TURN_MAX: usize = 128;
+const BATCH_MAX: usize = 128;
 /// A lane with a deadline looks at the wall clock this often at least: that may be set.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
 
 /// The queues of one leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Realm {
+pub(crate) enum QueueGroup {
     /// Those of the lane that are not replicated.
     Memory,
     Shard(ShardId),
@@ -61,57 +61,57 @@ pub(crate) enum Realm {
 
 /// A leader with its I/O.
 #[derive(Default)]
-struct Led {
-    leader: Leader,
+struct ActiveLeader {
+    leader: QueueLeader,
     /// Started with the first dead letter.
-    forwarder: Option<Forwarder>,
+    forwarder: Option<DeadLetterForwarder>,
     /// Each waits until the log says what was delivered.
     hand_overs: Vec<oneshot::Sender<()>>,
 }
 
-pub(crate) struct Lane {
+pub(crate) struct Worker {
     node: Arc<Node>,
-    number: u8,
-    shards: BTreeMap<ShardId, Hosted>,
+    index: u8,
+    replicas: BTreeMap<ShardId, ShardReplica>,
     /// Stands for the replica that queues in memory do not have.
-    no_replica: Hosted,
-    led: BTreeMap<Realm, Led>,
-    now: Now,
-    out: Output,
-    early: Early,
+    no_replica: ShardReplica,
+    leaders: BTreeMap<QueueGroup, ActiveLeader>,
+    now: StepTime,
+    out: LeaderOutput,
+    deferred: DeferredMessages,
     /// Record bytes that the node's account has for this lane.
-    accounted: u64,
+    reported_bytes: u64,
     /// Deletions of unused queues that sessions' releases have led to and that are under way.
     deletions: BTreeMap<SessionId, Vec<JoinHandle<()>>>,
 }
 
 /// The lane that serves a queue on its owner.
-pub(crate) fn lane_at(queue: QueueId, place: Place) -> u8 {
-    match place {
-        Place::Shard(shard) => lane_of_shard(shard),
-        Place::Node(..) => lane_of(queue),
+pub(crate) fn worker_index_at(queue: QueueId, location: QueueLocation) -> u8 {
+    match location {
+        QueueLocation::Shard(shard) => worker_index_of_shard(shard),
+        QueueLocation::Node(..) => worker_index_of_queue(queue),
     }
 }
 
-impl Lane {
+impl Worker {
     pub(crate) async fn run(
         node: Arc<Node>,
-        number: u8,
-        mut inbox: mpsc::UnboundedReceiver<LaneMessage>,
+        index: u8,
+        mut inbox: mpsc::UnboundedReceiver<WorkerMessage>,
     ) {
-        let mut lane = Self {
+        let mut worker = Self {
             node,
-            number,
-            shards: BTreeMap::new(),
-            no_replica: Hosted::default(),
-            led: BTreeMap::from([(Realm::Memory, Led::default())]),
-            now: Now::default(),
-            out: Output::default(),
-            early: Early::default(),
-            accounted: 0,
+            index,
+            replicas: BTreeMap::new(),
+            no_replica: ShardReplica::default(),
+            leaders: BTreeMap::from([(QueueGroup::Memory, ActiveLeader::default())]),
+            now: StepTime::default(),
+            out: LeaderOutput::default(),
+            deferred: DeferredMessages::default(),
+            reported_bytes: 0,
             deletions: BTreeMap::new(),
         };
-        let mut messages = Vec::with_capacity(TURN_MAX);
+        let mut messages = Vec::with_capacity(BATCH_MAX);
         let mut timer = std::pin::pin!(sleep_until(Instant::now()));
         let mut wake = None;
         loop {
@@ -120,15 +120,17 @@ impl Lane {
             }
             tokio::select! {
                 biased;
-                taken = inbox.recv_many(&mut messages, TURN_MAX) => if taken == 0 { return },
+                taken = inbox.recv_many(&mut messages, BATCH_MAX) => if taken == 0 { return },
                 () = &mut timer, if wake.is_some() => {}
             }
-            let begun = lane.begin_turn();
+            let started = worker.begin_iteration();
             for message in messages.drain(..) {
-                lane.admit(message);
+                worker.handle_or_defer(message);
             }
-            wake = lane.end_turn().map(|after| begun + after.min(SLEEP_MAX));
-            if wake == Some(begun) {
+            wake = worker
+                .end_iteration()
+                .map(|after| started + after.min(SLEEP_MAX));
+            if wake == Some(started) {
                 // More is due at once. The sessions that this turn has woken may wait for this very
                 // thread, which tokio would leave to the lane for a hundred turns.
                 tokio::task::yield_now().await;
@@ -136,243 +138,274 @@ impl Lane {
         }
     }
 
-    fn begin_turn(&mut self) -> Instant {
-        let (begun, metadata) = (Instant::now(), self.node.metadata());
-        self.now = Now {
-            steady: begun - self.node.started(),
+    fn begin_iteration(&mut self) -> Instant {
+        let (started, metadata) = (Instant::now(), self.node.metadata());
+        self.now = StepTime {
+            monotonic: started - self.node.started(),
             wall_ms: (self.node.settings().wall_clock_ms)(),
             level: metadata.table().level(),
             table_is_current: metadata.may_route(),
         };
-        self.check_backing();
-        begun
+        self.refresh_leader_leases();
+        started
     }
 
-    fn handle(&mut self, message: LaneMessage) {
+    fn handle(&mut self, message: WorkerMessage) {
         match message {
-            LaneMessage::Owner(message) => self.serve(message),
-            LaneMessage::Shard(shard, message) => self.shard_message(shard, message),
-            LaneMessage::Created(queue) => {
-                if let Ok(realm) = self.realm_of(queue) {
-                    self.lead(realm, |leader, turn| leader.review(queue, turn));
+            WorkerMessage::Session(message) => self.handle_session_message(message),
+            WorkerMessage::Shard(shard, message) => self.handle_shard_message(shard, message),
+            WorkerMessage::Created(queue) => {
+                if let Ok(group) = self.group_of(queue) {
+                    self.with_leader(group, |leader, context| {
+                        leader.refresh_queue(queue, context)
+                    });
                 }
             }
-            LaneMessage::Deleted(ids) => {
-                self.lead_all(|leader, turn| ids.iter().for_each(|id| leader.deleted(*id, turn)));
+            WorkerMessage::Deleted(ids) => {
+                self.with_each_leader(|leader, context| {
+                    ids.iter().for_each(|id| leader.queue_deleted(*id, context))
+                });
             }
-            LaneMessage::NotDeleted {
-                realm,
+            WorkerMessage::DeletionFailed {
+                group,
                 term,
                 queue,
                 try_again,
             } => {
-                self.lead_in(realm, term, |leader, turn| {
-                    leader.not_deleted(queue, try_again, turn)
+                self.with_leader_in_term(group, term, |leader, context| {
+                    leader.deletion_failed(queue, try_again, context)
                 });
             }
-            LaneMessage::Forwarded {
-                realm,
+            WorkerMessage::Forwarded {
+                group,
                 term,
                 queue,
-                fates,
+                results,
             } => {
-                self.lead_in(realm, term, |leader, turn| {
-                    leader.forwarded(queue, &fates, turn)
+                self.with_leader_in_term(group, term, |leader, context| {
+                    leader.complete_dead_letters(queue, &results, context)
                 });
             }
-            LaneMessage::PeerGone(node, None) => {
-                self.lead_all(|leader, turn| leader.link_lost(node, turn))
+            WorkerMessage::PeerGone(node, None) => {
+                self.with_each_leader(|leader, context| leader.link_lost(node, context))
             }
-            LaneMessage::PeerGone(node, Some(incarnation)) => {
-                self.lead_all(|leader, turn| leader.incarnation_ended(node, incarnation, turn));
+            WorkerMessage::PeerGone(node, Some(incarnation)) => {
+                self.with_each_leader(|leader, context| {
+                    leader.incarnation_ended(node, incarnation, context)
+                });
             }
-            LaneMessage::Revise => self
-                .realms()
+            WorkerMessage::Reconcile => self
+                .groups()
                 .into_iter()
-                .for_each(|realm| self.revise(realm)),
-            LaneMessage::Reset(incarnation) => {
-                self.handle(LaneMessage::PeerGone(self.node.id(), Some(incarnation)));
-                self.lead(Realm::Memory, |leader, turn| {
+                .for_each(|group| self.reconcile(group)),
+            WorkerMessage::Reset(incarnation) => {
+                self.handle(WorkerMessage::PeerGone(self.node.id(), Some(incarnation)));
+                self.with_leader(QueueGroup::Memory, |leader, context| {
                     leader
                         .queues()
                         .into_iter()
-                        .for_each(|id| leader.deleted(id, turn));
+                        .for_each(|id| leader.queue_deleted(id, context));
                 });
             }
-            LaneMessage::CaughtUp => self.admit_early(),
+            WorkerMessage::CaughtUp => self.retry_deferred(),
             // The asker may have given up.
-            LaneMessage::Counts(ids, reply) => drop(reply.send(self.counts(ids.as_deref()))),
+            WorkerMessage::Counts(ids, reply) => drop(reply.send(self.counts(ids.as_deref()))),
         }
     }
 
     /// A shard that this lane does not lead takes nothing: the session hears of the next leader,
     /// and says it again.
-    fn serve(&mut self, message: ToOwner) {
+    fn handle_session_message(&mut self, message: ToQueueLeader) {
         match message {
-            ToOwner::Publish(batch) => {
-                self.lead(Realm::Memory, |leader, turn| leader.publish(&batch, turn))
-            }
-            ToOwner::Settle(settled) => {
-                self.lead(Realm::Memory, |leader, turn| {
-                    leader.settle(settled.session, &settled.items, turn)
+            ToQueueLeader::Publish(batch) => self
+                .with_leader(QueueGroup::Memory, |leader, context| {
+                    leader.publish(&batch, context)
+                }),
+            ToQueueLeader::Settle(settled) => {
+                self.with_leader(QueueGroup::Memory, |leader, context| {
+                    leader.settle(settled.session, &settled.items, context)
                 });
             }
-            ToOwner::Shard(batch) => {
-                self.lead(Realm::Shard(batch.shard), |leader, turn| {
-                    leader.shard_batch(batch, turn)
+            ToQueueLeader::Shard(batch) => {
+                self.with_leader(QueueGroup::Shard(batch.shard), |leader, context| {
+                    leader.handle_shard_batch(batch, context)
                 });
             }
-            ToOwner::Consumer(call) => {
-                if let Ok(realm) = self.realm_of(call.queue) {
-                    self.lead(realm, |leader, turn| leader.call(&call, turn));
+            ToQueueLeader::Consumer(call) => {
+                if let Ok(group) = self.group_of(call.queue) {
+                    self.with_leader(group, |leader, context| {
+                        leader.handle_control(&call, context)
+                    });
                 }
             }
-            ToOwner::Ask(Question {
+            ToQueueLeader::Request(QueueRequest {
                 session,
                 id,
-                ask: Ask::Fence,
+                kind: QueueRequestKind::Fence,
                 ..
             }) => self.fence(session, id),
-            ToOwner::Ask(question) => {
-                let answer = match self.realm_of(question.queue) {
-                    Ok(realm) => {
-                        return self.lead(realm, |leader, turn| leader.ask(question, turn));
+            ToQueueLeader::Request(request) => {
+                let response = match self.group_of(request.queue) {
+                    Ok(group) => {
+                        return self.with_leader(group, |leader, context| {
+                            leader.handle_request(request, context)
+                        });
                     }
-                    Err(Missing::Elsewhere) => Answer::NotHere,
-                    Err(Missing::Deleted) => question.ask.answer_of_deleted_queue(),
+                    Err(QueueAbsence::Elsewhere) => QueueResponse::NotLeader,
+                    Err(QueueAbsence::Deleted) => request.kind.response_for_deleted_queue(),
                 };
                 self.out
                     .outbox
-                    .answer(question.session, question.id, answer);
+                    .respond(request.session, request.id, response);
             }
-            ToOwner::SessionGone(session) => {
-                self.lead_all(|leader, turn| leader.session_gone(session, turn))
+            ToQueueLeader::SessionGone(session) => {
+                self.with_each_leader(|leader, context| leader.session_gone(session, context))
             }
         }
     }
 
-    fn realm_of(&self, queue: QueueId) -> Result<Realm, Missing> {
-        if let Some((realm, _)) = self.led.iter().find(|(_, led)| led.leader.serves(queue)) {
-            return Ok(*realm);
+    fn group_of(&self, queue: QueueId) -> Result<QueueGroup, QueueAbsence> {
+        if let Some((group, _)) = self
+            .leaders
+            .iter()
+            .find(|(_, active)| active.leader.serves(queue))
+        {
+            return Ok(*group);
         }
         let table = self.node.metadata().table().read();
-        let place = table.queue_by_id(queue).ok_or(Missing::Deleted)?.place;
-        let mut realms = self.led.keys().copied();
-        realms
-            .find(|realm| realm.place(&self.node) == place)
-            .ok_or(Missing::Elsewhere)
+        let location = table.queue_by_id(queue).ok_or(QueueAbsence::Deleted)?.place;
+        let mut groups = self.leaders.keys().copied();
+        groups
+            .find(|group| group.location(&self.node) == location)
+            .ok_or(QueueAbsence::Elsewhere)
     }
 
-    fn realms(&self) -> Vec<Realm> {
-        self.led.keys().copied().collect()
+    fn groups(&self) -> Vec<QueueGroup> {
+        self.leaders.keys().copied().collect()
     }
 
     /// Calls the leader of a realm, if this lane has it.
-    fn lead(&mut self, realm: Realm, call: impl FnOnce(&mut Leader, &mut Turn<'_>)) {
-        let Some(led) = self.led.get_mut(&realm) else {
+    fn with_leader(
+        &mut self,
+        group: QueueGroup,
+        call: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>),
+    ) {
+        let Some(active) = self.leaders.get_mut(&group) else {
             return;
         };
-        let hosted = realm.shard().and_then(|shard| self.shards.get(&shard));
-        let (node, hosted) = (&*self.node, hosted.unwrap_or(&self.no_replica));
-        let mut turn = Turn {
+        let replica = group.shard().and_then(|shard| self.replicas.get(&shard));
+        let (node, replica) = (&*self.node, replica.unwrap_or(&self.no_replica));
+        let mut context = StepContext {
             now: self.now,
-            state: &hosted.state,
-            world: &LaneWorld {
+            state: &replica.state,
+            env: &WorkerEnvironment {
                 node,
-                realm,
-                hosted,
+                group,
+                replica,
             },
             out: &mut self.out,
         };
-        call(&mut led.leader, &mut turn);
-        self.carry_out(realm);
+        call(&mut active.leader, &mut context);
+        self.execute_output(group);
     }
 
     /// The same, if it is still the leader of this term.
-    fn lead_in(&mut self, realm: Realm, term: u64, call: impl FnOnce(&mut Leader, &mut Turn<'_>)) {
+    fn with_leader_in_term(
+        &mut self,
+        group: QueueGroup,
+        term: u64,
+        call: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>),
+    ) {
         if self
-            .led
-            .get(&realm)
-            .is_some_and(|led| led.leader.term() == term)
+            .leaders
+            .get(&group)
+            .is_some_and(|active| active.leader.term() == term)
         {
-            self.lead(realm, call);
+            self.with_leader(group, call);
         }
     }
 
-    fn lead_all(&mut self, mut call: impl FnMut(&mut Leader, &mut Turn<'_>)) {
-        for realm in self.realms() {
-            self.lead(realm, &mut call);
+    fn with_each_leader(&mut self, mut call: impl FnMut(&mut QueueLeader, &mut StepContext<'_>)) {
+        for group in self.groups() {
+            self.with_leader(group, &mut call);
         }
     }
 
     /// Does what a leader has asked for, but for its events, which wait for the end of the turn.
-    fn carry_out(&mut self, realm: Realm) {
-        let Some(led) = self.led.get_mut(&realm) else {
+    fn execute_output(&mut self, group: QueueGroup) {
+        let Some(active) = self.leaders.get_mut(&group) else {
             return;
         };
-        let term = led.leader.term();
+        let term = active.leader.term();
         if std::mem::take(&mut self.out.may_hand_over) {
-            for done in led.hand_overs.drain(..) {
+            for done in active.hand_overs.drain(..) {
                 // The asker may have given up.
                 let _ = done.send(());
             }
         }
         for letters in self.out.dead_letters.drain(..) {
-            let start = || Forwarder::start(self.node.clone(), self.number, realm, term);
-            led.forwarder.get_or_insert_with(start).send(letters);
+            let start = || DeadLetterForwarder::start(self.node.clone(), self.index, group, term);
+            active.forwarder.get_or_insert_with(start).send(letters);
         }
         for deletion in std::mem::take(&mut self.out.deletions) {
-            self.propose_deletion(realm, term, deletion);
+            self.propose_deletion(group, term, deletion);
         }
         if !self.out.unreadable.is_empty() {
-            let (shard, lost) = (realm.shard(), std::mem::take(&mut self.out.unreadable));
+            let (shard, lost) = (group.shard(), std::mem::take(&mut self.out.unreadable));
             let (shard, first, count) = (shard.map(|shard| shard.0), lost.first(), lost.len());
             tracing::error!(shard, ?first, count, "messages are missing on the disk");
         }
         if let (Some(shard), bytes @ 1..) =
-            (realm.shard(), std::mem::take(&mut self.out.wasted_bytes))
+            (group.shard(), std::mem::take(&mut self.out.wasted_bytes))
         {
-            self.note_waste(shard, bytes);
+            self.record_wasted_reads(shard, bytes);
         }
     }
 
     /// Numbers of these queues, or of all that are served.
-    fn counts(&mut self, ids: Option<&[QueueId]>) -> Told {
-        let led = self.led.keys().filter_map(|realm| realm.shard()).collect();
+    fn counts(&mut self, ids: Option<&[QueueId]>) -> QueueStatsReport {
+        let led = self
+            .leaders
+            .keys()
+            .filter_map(|group| group.shard())
+            .collect();
         let mut queues = Vec::new();
-        self.lead_all(|leader, turn| {
+        self.with_each_leader(|leader, context| {
             for id in ids.map_or_else(|| leader.queues(), <[QueueId]>::to_vec) {
-                let numbers = leader.numbers(id, turn);
+                let numbers = leader.queue_stats(id, context);
                 queues.extend(numbers.map(|(counts, stats)| (id, counts, stats.into())));
             }
         });
-        Told { led, queues }
+        QueueStatsReport {
+            led_shards: led,
+            queues,
+        }
     }
 
     /// Proposes and sends what the turn has gathered. Returns after how long the next one is due.
-    fn end_turn(&mut self) -> Option<Duration> {
+    fn end_iteration(&mut self) -> Option<Duration> {
         let (node, mut next, mut bytes) = (self.node.clone(), None, 0);
-        for realm in self.realms() {
+        for group in self.groups() {
             let mut wanted = None;
-            self.lead(realm, |leader, turn| {
-                next = leader.end_turn(turn).into_iter().chain(next).min();
+            self.with_leader(group, |leader, context| {
+                next = leader.end_iteration(context).into_iter().chain(next).min();
                 bytes += leader.memory_bytes();
-                wanted = leader.next_read(turn).map(|read| (leader.term(), read));
+                wanted = leader.next_read(context).map(|read| (leader.term(), read));
                 while let Some((shard, entry)) =
-                    realm.shard().zip(leader.next_entry(turn.now.steady))
+                    group.shard().zip(leader.next_entry(context.now.monotonic))
                 {
                     // If it is refused, the lane is told next that it no longer leads.
                     let _ = node.shards().propose(shard, leader.term(), entry);
                 }
             });
-            if let (Some(shard), Some((term, read))) = (realm.shard(), wanted) {
+            if let (Some(shard), Some((term, read))) = (group.shard(), wanted) {
                 self.begin_read(shard, term, read);
             }
         }
         self.send_events();
-        if bytes != self.accounted {
+        if bytes != self.reported_bytes {
             node.alarms()
-                .account(std::mem::replace(&mut self.accounted, bytes), bytes);
+                .account_memory(std::mem::replace(&mut self.reported_bytes, bytes), bytes);
         }
         next
     }
@@ -385,12 +418,12 @@ impl Lane {
 }
 
 /// Why a queue cannot be served here.
-enum Missing {
+enum QueueAbsence {
     Deleted,
     Elsewhere,
 }
 
-impl Realm {
+impl QueueGroup {
     fn shard(self) -> Option<ShardId> {
         match self {
             Self::Memory => None,
@@ -399,8 +432,10 @@ impl Realm {
     }
 
     /// The place of its queues in the routing table.
-    fn place(self, node: &Node) -> Place {
-        self.shard()
-            .map_or_else(|| Place::Node(node.id(), node.incarnation()), Place::Shard)
+    fn location(self, node: &Node) -> QueueLocation {
+        self.shard().map_or_else(
+            || QueueLocation::Node(node.id(), node.incarnation()),
+            QueueLocation::Shard,
+        )
     }
 }

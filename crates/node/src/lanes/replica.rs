@@ -1,23 +1,23 @@
 //! A shard as one of its replicas has it: the replicated state, and where its messages lie.
 
-use super::stored_messages::Occupied;
+use super::stored_messages::StoredRanges;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use warren_model::QueueId;
-use warren_queue::shard::Shard;
+use warren_queue::shard::ShardState;
 
 /// An entry's cost beside its payload, in its frame and in the indexes that point to it: a log of
 /// small entries is as long as it is costly.
-const ENTRY_COST: u32 = 256;
+const ENTRY_OVERHEAD: u32 = 256;
 /// One part in so many of the longest log stays in memory, for queues that are a little behind.
-const RECENT_PART: u64 = 16;
+const RECENT_DIVISOR: u64 = 16;
 const RECENT_BYTES_MAX: u64 = 4 << 20;
 
 /// A replica of a shard.
 #[derive(Debug, Default)]
-pub(crate) struct Hosted {
-    pub(crate) state: Shard,
-    pub(crate) recent: Recent,
+pub(crate) struct ShardReplica {
+    pub(crate) state: ShardState,
+    pub(crate) recent: RecentEntries,
     /// Bytes of entries applied since the state was last kept.
     pub(crate) bytes_since_checkpoint: u64,
     /// Sizes of the entries that are in the log since this node was started, oldest first.
@@ -26,53 +26,53 @@ pub(crate) struct Hosted {
     /// Which of the places in the store holds the state: a view that is installed takes the next one.
     pub(crate) generation: u32,
     /// Queues with messages in the store.
-    pub(crate) stored: BTreeMap<QueueId, Occupied>,
+    pub(crate) stored: BTreeMap<QueueId, StoredRanges>,
     /// Bytes that its leader has read for nothing since messages were last moved for that.
     pub(crate) wasted_bytes: u64,
     /// Views that are being sent: while there is one, nothing that it may refer to goes.
-    pub(crate) views: Vec<std::sync::Weak<()>>,
+    pub(crate) snapshot_pins: Vec<std::sync::Weak<()>>,
     /// Parts of another node's view lie in the next place in the store: that of this entry.
     pub(crate) staged: Option<u64>,
     /// An entry could not be applied.
-    pub(crate) damaged: bool,
+    pub(crate) failed: bool,
 }
 
-impl Hosted {
+impl ShardReplica {
     /// An entry of the log was applied.
-    pub(crate) fn applied_entry(&mut self, index: u64, payload: &Bytes, log_bytes_max: u64) {
-        let recent_bytes_max = RECENT_BYTES_MAX.min(log_bytes_max / RECENT_PART);
+    pub(crate) fn record_applied(&mut self, index: u64, payload: &Bytes, log_bytes_max: u64) {
+        let recent_bytes_max = RECENT_BYTES_MAX.min(log_bytes_max / RECENT_DIVISOR);
         self.recent.push(index, payload, recent_bytes_max as usize);
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         // Removed messages are freed by a checkpoint only, however small the entries that remove
         // them.
         self.bytes_since_checkpoint += u64::from(bytes) + self.state.take_removed_bytes();
-        let bytes = bytes.saturating_add(ENTRY_COST);
+        let bytes = bytes.saturating_add(ENTRY_OVERHEAD);
         self.log_bytes += u64::from(bytes);
         self.log.push_back((index, bytes));
     }
 
     /// Whether the staged view has become useless just now. Earlier entries do not make it so: a
     /// heartbeat may commit them while it comes, and the group stops if it cannot install it then.
-    pub(crate) fn take_overtaken_view(&mut self) -> bool {
+    pub(crate) fn take_obsolete_snapshot(&mut self) -> bool {
         let applied = self.state.applied();
-        self.staged.take_if(|view| *view <= applied).is_some()
+        self.staged.take_if(|index| *index <= applied).is_some()
     }
 
     /// Whether a view is being sent.
-    pub(crate) fn is_viewed(&mut self) -> bool {
-        self.views.retain(|view| view.strong_count() > 0);
-        !self.views.is_empty()
+    pub(crate) fn is_sending_snapshot(&mut self) -> bool {
+        self.snapshot_pins.retain(|pin| pin.strong_count() > 0);
+        !self.snapshot_pins.is_empty()
     }
 }
 
 /// Payloads of the newest entries.
 #[derive(Debug, Default)]
-pub(crate) struct Recent {
+pub(crate) struct RecentEntries {
     entries: VecDeque<(u64, Bytes)>,
     bytes: usize,
 }
 
-impl Recent {
+impl RecentEntries {
     pub(crate) fn push(&mut self, index: u64, payload: &Bytes, bytes_max: usize) {
         self.bytes += payload.len();
         self.entries.push_back((index, payload.clone()));
@@ -97,24 +97,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_staged_view_outlasts_the_entries_before_it() {
-        let mut hosted = Hosted {
+    fn staged_snapshot_survives_earlier_entries() {
+        let mut replica = ShardReplica {
             staged: Some(3),
-            ..Hosted::default()
+            ..ShardReplica::default()
         };
         let dropped = [1, 2, 3, 4].map(|index| {
-            hosted
+            replica
                 .state
                 .apply(index, &Bytes::new(), &mut |_| ())
                 .unwrap();
-            hosted.take_overtaken_view()
+            replica.take_obsolete_snapshot()
         });
         assert_eq!(dropped, [false, false, true, false]);
     }
 
     #[test]
-    fn the_newest_payloads_are_kept_and_no_more() {
-        let mut recent = Recent::default();
+    fn recent_entries_evict_oldest_beyond_limit() {
+        let mut recent = RecentEntries::default();
         let payload = Bytes::from(vec![0; 1 << 20]);
         for index in [3, 4, 7, 8, 9, 10] {
             recent.push(index, &payload, 4 << 20);

@@ -14,15 +14,15 @@
 //! Invariant: the current generation changes in the same write that completes a state: an
 //! interrupted transfer leaves nothing that is read.
 
-use crate::lanes::Hosted;
-use crate::lanes::stored_messages::Occupied;
+use crate::lanes::ShardReplica;
+use crate::lanes::stored_messages::StoredRanges;
 use bytes::Bytes;
 use warren_model::planted;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId, ShardId};
-use warren_queue::index::Index;
+use warren_queue::index::QueueIndex;
 use warren_queue::refusals::Refusals;
-use warren_queue::shard::Shard;
-use warren_storage::{Place, Space, StateStore, StorageError, Write};
+use warren_queue::shard::ShardState;
+use warren_storage::{Space, StateStore, StorageError, StorageLocation, Write};
 
 const VERSION: u8 = 1;
 const CURRENT: u8 = b'c';
@@ -53,7 +53,7 @@ fn generation_key(shard: ShardId, generation: u32) -> Vec<u8> {
 }
 
 /// The key that follows all with this beginning.
-fn behind(mut key: Vec<u8>) -> Bytes {
+fn prefix_end(mut key: Vec<u8>) -> Bytes {
     while let Some(last) = key.pop() {
         if last < u8::MAX {
             key.push(last + 1);
@@ -63,14 +63,14 @@ fn behind(mut key: Vec<u8>) -> Bytes {
     key.into()
 }
 
-fn part(shard: ShardId, generation: u32, kind: u8) -> Vec<u8> {
+fn record_key(shard: ShardId, generation: u32, kind: u8) -> Vec<u8> {
     let mut key = generation_key(shard, generation);
     key.push(kind);
     key
 }
 
 fn queue_key(shard: ShardId, generation: u32, queue: QueueId) -> Bytes {
-    let mut key = part(shard, generation, QUEUE);
+    let mut key = record_key(shard, generation, QUEUE);
     key.extend_from_slice(&queue.0.to_be_bytes());
     key.into()
 }
@@ -101,13 +101,13 @@ pub(crate) fn delete_generation(shard: ShardId, generation: u32) -> Vec<(Space, 
     vec![
         (
             Space::Queue,
-            vec![Write::DeleteRange(state.clone().into(), behind(state))],
+            vec![Write::DeleteRange(state.clone().into(), prefix_end(state))],
         ),
         (
             Space::Message,
             vec![Write::DeleteRange(
                 messages.clone().into(),
-                behind(messages),
+                prefix_end(messages),
             )],
         ),
     ]
@@ -117,7 +117,7 @@ pub(crate) fn delete_generation(shard: ShardId, generation: u32) -> Vec<(Space, 
 pub(crate) fn delete_shard(shard: ShardId) -> Vec<(Space, Vec<Write>)> {
     let all = || {
         let key = shard.0.to_be_bytes().to_vec();
-        vec![Write::DeleteRange(key.clone().into(), behind(key))]
+        vec![Write::DeleteRange(key.clone().into(), prefix_end(key))]
     };
     vec![(Space::Queue, all()), (Space::Message, all())]
 }
@@ -132,7 +132,7 @@ pub(crate) fn put_position(
     let mut value = applied.to_be_bytes().to_vec();
     value.extend_from_slice(position);
     vec![
-        Write::Put(part(shard, generation, POSITION).into(), value.into()),
+        Write::Put(record_key(shard, generation, POSITION).into(), value.into()),
         Write::Put(
             shard_key(shard, CURRENT).into(),
             Bytes::copy_from_slice(&generation.to_be_bytes()),
@@ -141,11 +141,11 @@ pub(crate) fn put_position(
 }
 
 pub(crate) fn put_sessions(shard: ShardId, generation: u32, value: Bytes) -> Write {
-    Write::Put(part(shard, generation, SESSIONS).into(), value)
+    Write::Put(record_key(shard, generation, SESSIONS).into(), value)
 }
 
 pub(crate) fn put_refusals(shard: ShardId, generation: u32, refusals: &Refusals) -> Write {
-    let key = part(shard, generation, REFUSALS).into();
+    let key = record_key(shard, generation, REFUSALS).into();
     if refusals.is_empty() {
         Write::Delete(key)
     } else {
@@ -162,7 +162,7 @@ pub(crate) fn delete_queue(shard: ShardId, generation: u32, queue: QueueId) -> W
 }
 
 /// A record of a view, as a write of a generation. None if it is no record.
-pub(crate) fn staged(
+pub(crate) fn staging_write(
     shard: ShardId,
     generation: u32,
     key: &[u8],
@@ -172,7 +172,7 @@ pub(crate) fn staged(
     let (kind, rest) = key.split_first()?;
     Some(match *kind {
         APPLIED | REFUSALS => {
-            let key = part(shard, generation, *kind);
+            let key = record_key(shard, generation, *kind);
             (Space::Queue, Write::Put(key.into(), value))
         }
         SESSIONS => (Space::Queue, put_sessions(shard, generation, value)),
@@ -196,11 +196,11 @@ pub(crate) fn staged_applied(
     shard: ShardId,
     generation: u32,
 ) -> Result<u64, StorageError> {
-    let key = part(shard, generation, APPLIED);
+    let key = record_key(shard, generation, APPLIED);
     let value = store.get(Space::Queue, &key)?;
     value
         .and_then(|value| Some(u64::from_be_bytes(value[..].try_into().ok()?)))
-        .ok_or_else(|| damaged(&key, "the staged view does not say what it has applied"))
+        .ok_or_else(|| corrupt_record(&key, "the staged view does not say what it has applied"))
 }
 
 pub(crate) fn encode_sessions(sessions: impl Iterator<Item = (SessionId, u64)>) -> Vec<u8> {
@@ -233,10 +233,10 @@ fn decode_sessions(value: &[u8]) -> Option<Vec<(SessionId, u64)>> {
         .collect()
 }
 
-fn damaged(key: &[u8], what: &str) -> StorageError {
+fn corrupt_record(key: &[u8], what: &str) -> StorageError {
     StorageError::Corrupt {
-        what: format!("{what} (key {})", key.escape_ascii()),
-        place: Place::State {
+        detail: format!("{what} (key {})", key.escape_ascii()),
+        location: StorageLocation::State {
             space: Space::Queue,
         },
     }
@@ -252,7 +252,7 @@ pub(crate) fn has_checkpoint(store: &dyn StateStore, shard: ShardId) -> Result<b
 pub(crate) fn load(
     store: &dyn StateStore,
     shard: ShardId,
-) -> Result<Option<(Hosted, Bytes)>, StorageError> {
+) -> Result<Option<(ShardReplica, Bytes)>, StorageError> {
     let key = shard_key(shard, CURRENT);
     let Some(current) = store.get(Space::Queue, &key)? else {
         return Ok(None);
@@ -260,11 +260,11 @@ pub(crate) fn load(
     let generation = current[..]
         .try_into()
         .map(u32::from_be_bytes)
-        .map_err(|_| damaged(&key, "no generation"))?;
+        .map_err(|_| corrupt_record(&key, "no generation"))?;
     let (mut queues, mut sessions, mut position) = (Vec::new(), Vec::new(), None);
     let mut refusals = Refusals::default();
     let prefix = generation_key(shard, generation);
-    let until = behind(prefix.clone());
+    let until = prefix_end(prefix.clone());
     for record in store.scan_range(Space::Queue, &prefix, Some(&until))? {
         let (key, value) = record?;
         match key[prefix.len()..].split_first() {
@@ -272,46 +272,46 @@ pub(crate) fn load(
                 let id = id
                     .try_into()
                     .map(u64::from_be_bytes)
-                    .map_err(|_| damaged(&key, "no queue id"))?;
-                let index =
-                    Index::decode(&value).ok_or_else(|| damaged(&key, "no index of a queue"))?;
+                    .map_err(|_| corrupt_record(&key, "no queue id"))?;
+                let index = QueueIndex::decode(&value)
+                    .ok_or_else(|| corrupt_record(&key, "no index of a queue"))?;
                 queues.push((QueueId(id), index));
             }
             Some((&SESSIONS, [])) => {
-                sessions =
-                    decode_sessions(&value).ok_or_else(|| damaged(&key, "no list of sessions"))?;
+                sessions = decode_sessions(&value)
+                    .ok_or_else(|| corrupt_record(&key, "no list of sessions"))?;
             }
             Some((&REFUSALS, [])) => {
-                refusals =
-                    Refusals::decode(&value).ok_or_else(|| damaged(&key, "no list of refusals"))?;
+                refusals = Refusals::decode(&value)
+                    .ok_or_else(|| corrupt_record(&key, "no list of refusals"))?;
             }
             Some((&POSITION, [])) => {
                 let (applied, rest) = value
                     .split_first_chunk::<8>()
-                    .ok_or_else(|| damaged(&key, "no position"))?;
+                    .ok_or_else(|| corrupt_record(&key, "no position"))?;
                 position = Some((u64::from_be_bytes(*applied), Bytes::copy_from_slice(rest)));
             }
             Some((&APPLIED, [])) => {}
-            Some(_) | None => return Err(damaged(&key, "unknown record of a shard")),
+            Some(_) | None => return Err(corrupt_record(&key, "unknown record of a shard")),
         }
     }
     let (applied, position) =
-        position.ok_or_else(|| damaged(&prefix, "the position is missing"))?;
+        position.ok_or_else(|| corrupt_record(&prefix, "the position is missing"))?;
     let stored = queues
         .iter()
         .filter(|(_, index)| index.has_stored())
-        .map(|(id, _)| (*id, Occupied::anywhere()))
+        .map(|(id, _)| (*id, StoredRanges::unbounded()))
         .collect();
     if planted!(IndexesNotRestored) {
         queues.clear();
     }
-    let hosted = Hosted {
-        state: Shard::restore(queues, sessions, refusals, applied),
+    let replica = ShardReplica {
+        state: ShardState::restore(queues, sessions, refusals, applied),
         generation,
         stored,
-        ..Hosted::default()
+        ..ShardReplica::default()
     };
-    Ok(Some((hosted, position)))
+    Ok(Some((replica, position)))
 }
 
 #[cfg(test)]
@@ -319,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_read_back_and_cuts_are_refused() {
+    fn sessions_round_trip_and_truncation_is_rejected() {
         let session = |number| SessionId {
             node: NodeId(1 << 60),
             incarnation: Incarnation(3),
@@ -334,15 +334,15 @@ mod tests {
     }
 
     #[test]
-    fn a_generation_ends_before_the_next() {
-        let end = behind(generation_key(ShardId(1), 0xff));
+    fn generation_key_ranges_do_not_overlap() {
+        let end = prefix_end(generation_key(ShardId(1), 0xff));
         assert!(queue_key(ShardId(1), 0xff, QueueId(u64::MAX)) < end);
-        assert!(part(ShardId(1), 0x100, POSITION).as_slice() >= &end[..]);
-        assert_eq!(behind(vec![1, 0xff]), Bytes::from_static(&[2]));
+        assert!(record_key(ShardId(1), 0x100, POSITION).as_slice() >= &end[..]);
+        assert_eq!(prefix_end(vec![1, 0xff]), Bytes::from_static(&[2]));
     }
 
     #[test]
-    fn keys_and_sessions_keep_their_bytes() {
+    fn key_and_session_encodings_are_stable() {
         let (shard, queue) = (ShardId(1), QueueId(3));
         let number = |n: u8| [0, 0, 0, 0, 0, 0, 0, n];
         let generation = |rest: &[u8]| [b"\0\x01g\0\0\0\x02", rest].concat();

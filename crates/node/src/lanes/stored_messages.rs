@@ -4,16 +4,16 @@
 //! Cost: a move reads each entry once. A message that stays keeps the space of at most
 //! [`SWEEP_FACTOR`] others.
 
-use super::{Hosted, state_keys};
+use super::{ShardReplica, state_keys};
 use crate::node::Node;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use warren_model::{QueueId, ShardId, planted};
 use warren_queue::entry::record_at;
-use warren_queue::index::{Extent, Index, Location};
+use warren_queue::index::{Extent, ExtentLocation, QueueIndex};
 use warren_queue::stored;
-use warren_storage::{Place, Space, StorageError, Write};
+use warren_storage::{Space, StorageError, StorageLocation, Write};
 
 /// The holes in an extent are deleted each time its messages have become fewer by this factor.
 const SWEEP_FACTOR: u64 = 4;
@@ -24,16 +24,16 @@ const WRITE_BYTES: usize = 4 << 20;
 
 /// The positions of one queue under which the store may have messages.
 #[derive(Debug, Default)]
-pub(crate) struct Occupied {
+pub(crate) struct StoredRanges {
     /// In order, without overlaps.
     runs: Vec<Range<u64>>,
     /// By an extent's first position: its messages when its holes were last deleted.
     swept: BTreeMap<u64, u64>,
 }
 
-impl Occupied {
+impl StoredRanges {
     /// Any position: an earlier process may have moved messages that no checkpoint tells of.
-    pub(super) fn anywhere() -> Self {
+    pub(super) fn unbounded() -> Self {
         let mut occupied = Self::default();
         occupied.add(0..u64::MAX);
         occupied
@@ -48,32 +48,36 @@ impl Occupied {
     }
 
     /// The positions whose messages are gone and can be deleted now.
-    pub(super) fn take_gone(&mut self, index: &Index) -> Vec<Range<u64>> {
+    pub(super) fn take_deletable(&mut self, index: &QueueIndex) -> Vec<Range<u64>> {
         let before = std::mem::take(self);
         let mut gone = Vec::new();
         for extent in index
             .extents_from(0)
-            .take_while(|extent| extent.location == Location::Stored)
+            .take_while(|extent| extent.location == ExtentLocation::Stored)
         {
             let (span, live) = (extent.span(), u64::from(extent.live()));
-            let known = before.swept.get(&extent.first).copied();
-            let sweeps = live * SWEEP_FACTOR <= known.unwrap_or(span.end - span.start);
+            let live_at_last_sweep = before.swept.get(&extent.first).copied();
+            let sweeps = live * SWEEP_FACTOR <= live_at_last_sweep.unwrap_or(span.end - span.start);
             if sweeps {
                 let mut runs = Vec::new();
-                extent.each_run(|run, _| runs.push(run));
-                gone.extend(without(std::slice::from_ref(&span), &runs));
+                extent.for_each_run(|run, _| runs.push(run));
+                gone.extend(subtract(std::slice::from_ref(&span), &runs));
             }
-            let swept = if sweeps { Some(live) } else { known };
+            let swept = if sweeps {
+                Some(live)
+            } else {
+                live_at_last_sweep
+            };
             self.swept.extend(swept.map(|live| (extent.first, live)));
             self.add(span);
         }
-        gone.extend(without(&before.runs, &self.runs));
+        gone.extend(subtract(&before.runs, &self.runs));
         gone
     }
 }
 
 /// The parts of some runs that none of the others covers. Both are in order.
-fn without(runs: &[Range<u64>], others: &[Range<u64>]) -> Vec<Range<u64>> {
+fn subtract(runs: &[Range<u64>], others: &[Range<u64>]) -> Vec<Range<u64>> {
     let mut left = Vec::new();
     for run in runs {
         let later = &others[others.partition_point(|other| other.end <= run.start)..];
@@ -107,11 +111,11 @@ pub(super) fn delete(
 pub(super) fn move_to_store(
     node: &Node,
     shard: ShardId,
-    hosted: &mut Hosted,
+    replica: &mut ShardReplica,
     through: u64,
 ) -> Result<u64, StorageError> {
     let mut by_entry: BTreeMap<u64, Vec<(QueueId, &Extent)>> = BTreeMap::new();
-    for (queue, index) in hosted.state.queues() {
+    for (queue, index) in replica.state.queues() {
         for (entry, extent) in index.in_log(through) {
             by_entry.entry(entry).or_default().push((queue, extent));
         }
@@ -122,12 +126,12 @@ pub(super) fn move_to_store(
         let payload = read_entry(node, shard, entry)?;
         entry_bytes += payload.len() as u64;
         for (queue, extent) in extents {
-            let occupied = hosted.stored.entry(queue);
+            let occupied = replica.stored.entry(queue);
             occupied
-                .or_insert_with(Occupied::anywhere)
+                .or_insert_with(StoredRanges::unbounded)
                 .add(extent.span());
             for (position, record) in records_of(extent, &payload) {
-                let key = state_keys::message_key(shard, hosted.generation, queue, position);
+                let key = state_keys::message_key(shard, replica.generation, queue, position);
                 gathered += record.len();
                 if !planted!(StoredMessagesLost) {
                     writes.push(Write::Put(key.into(), record));
@@ -142,7 +146,7 @@ pub(super) fn move_to_store(
     if !writes.is_empty() {
         store.write(Space::Message, writes)?;
     }
-    for (_, index) in hosted.state.queues_mut() {
+    for (_, index) in replica.state.queues_mut() {
         index.moved_to_store(through);
     }
     tracing::debug!(shard = shard.0, through, "messages moved to the store");
@@ -153,8 +157,8 @@ pub(super) fn read_entry(node: &Node, shard: ShardId, index: u64) -> Result<Byte
     node.shards()
         .read(shard, index)?
         .ok_or_else(|| StorageError::Corrupt {
-            what: "an entry that holds messages is missing".into(),
-            place: Place::LogEntry {
+            detail: "an entry that holds messages is missing".into(),
+            location: StorageLocation::LogEntry {
                 group: u64::from(shard.0) + 1,
                 index,
             },
@@ -167,9 +171,9 @@ pub(super) fn records_of<'a>(
     payload: &'a Bytes,
 ) -> impl Iterator<Item = (u64, Bytes)> + 'a {
     (0..extent.count)
-        .filter(|n| extent.has(*n))
+        .filter(|n| extent.is_live(*n))
         .filter_map(move |n| {
-            let Location::Entry {
+            let ExtentLocation::Entry {
                 items_at, block_at, ..
             } = extent.location
             else {
@@ -179,7 +183,7 @@ pub(super) fn records_of<'a>(
             let record = payload.slice(start as usize..(start + len) as usize);
             Some((
                 extent.first + u64::from(n),
-                stored::value(record, extent.traits.arrived_ms),
+                stored::value(record, extent.summary.arrived_ms),
             ))
         })
 }
@@ -188,18 +192,18 @@ pub(super) fn records_of<'a>(
 mod tests {
     use super::*;
 
-    fn gone(occupied: &mut Occupied, index: &Index) -> Vec<(u64, u64)> {
-        let gone = occupied.take_gone(index).into_iter();
+    fn gone(occupied: &mut StoredRanges, index: &QueueIndex) -> Vec<(u64, u64)> {
+        let gone = occupied.take_deletable(index).into_iter();
         gone.map(|run| (run.start, run.end)).collect()
     }
 
     #[test]
-    fn a_message_that_stays_keeps_no_others_in_the_store() {
-        let mut index = Index::default();
+    fn live_message_does_not_block_deletion_of_neighbours() {
+        let mut index = QueueIndex::default();
         for _ in 0..3 {
-            index.arrive(4000, 4000, Location::Stored);
+            index.append(4000, 4000, ExtentLocation::Stored);
         }
-        let mut occupied = Occupied::anywhere();
+        let mut occupied = StoredRanges::unbounded();
         assert_eq!(gone(&mut occupied, &index), [(0, 1), (12_001, u64::MAX)]);
         index.remove(2, 2000);
         assert_eq!(gone(&mut occupied, &index), [], "not worth it yet");

@@ -1,21 +1,21 @@
 //! A view of a shard's state, for a replica that lacks what the log no longer has.
 
 use super::stored_messages::{read_entry, records_of};
-use super::{Hosted, state_keys};
+use super::{ShardReplica, state_keys};
 use crate::node::Node;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use warren_model::{QueueId, ShardId, planted};
-use warren_queue::index::{Extent, Index, Location};
-use warren_storage::{Place, Space, StorageError};
+use warren_queue::index::{Extent, ExtentLocation, QueueIndex};
+use warren_storage::{Space, StorageError, StorageLocation};
 
 /// A shard's state, read as it is sent.
-pub(super) struct View {
+pub(super) struct ShardSnapshot {
     node: Arc<Node>,
     shard: ShardId,
     generation: u32,
-    queues: VecDeque<(QueueId, Index)>,
+    queues: VecDeque<(QueueId, QueueIndex)>,
     /// Extents of the queue that is being read.
     extents: VecDeque<Extent>,
     queue: QueueId,
@@ -26,15 +26,15 @@ pub(super) struct View {
     _pin: Arc<()>,
 }
 
-impl View {
+impl ShardSnapshot {
     /// The state as it is now.
-    pub(super) fn of(node: Arc<Node>, shard: ShardId, hosted: &mut Hosted) -> Self {
+    pub(super) fn new(node: Arc<Node>, shard: ShardId, replica: &mut ShardReplica) -> Self {
         let pin = Arc::new(());
-        hosted.views.push(Arc::downgrade(&pin));
-        let sessions = hosted.state.sessions();
+        replica.snapshot_pins.push(Arc::downgrade(&pin));
+        let sessions = replica.state.sessions();
         let sessions = state_keys::encode_sessions(sessions.filter(|_| !planted!(DedupLostInView)));
         let mut first = VecDeque::new();
-        let applied = hosted.state.applied().to_be_bytes();
+        let applied = replica.state.applied().to_be_bytes();
         first.push_back(Ok((
             Bytes::from_static(&[state_keys::APPLIED]),
             Bytes::copy_from_slice(&applied),
@@ -43,8 +43,8 @@ impl View {
             Bytes::from_static(&[state_keys::SESSIONS]),
             sessions.into(),
         )));
-        if !hosted.state.refusals().is_empty() {
-            let refusals = hosted.state.refusals().encode();
+        if !replica.state.refusals().is_empty() {
+            let refusals = replica.state.refusals().encode();
             first.push_back(Ok((
                 Bytes::from_static(&[state_keys::REFUSALS]),
                 refusals.into(),
@@ -53,8 +53,8 @@ impl View {
         Self {
             node,
             shard,
-            generation: hosted.generation,
-            queues: hosted
+            generation: replica.generation,
+            queues: replica
                 .state
                 .queues()
                 .map(|(id, index)| (id, index.clone()))
@@ -75,9 +75,9 @@ impl View {
     }
 
     fn read(&mut self, extent: &Extent) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
-        if let Location::Entry { index, .. } = extent.location {
+        if let ExtentLocation::Entry { index, .. } = extent.location {
             let payload = match self.entry.take() {
-                Some((known, payload)) if known == index => payload,
+                Some((cached, payload)) if cached == index => payload,
                 Some(_) | None => read_entry(&self.node, self.shard, index)?,
             };
             self.entry = Some((index, payload.clone()));
@@ -87,17 +87,17 @@ impl View {
         }
         let store = self.node.storage().state();
         let mut records = Vec::new();
-        for n in (0..extent.count).filter(|n| extent.has(*n)) {
+        for n in (0..extent.count).filter(|n| extent.is_live(*n)) {
             let position = extent.first + u64::from(n);
             let key = state_keys::message_key(self.shard, self.generation, self.queue, position);
             let record = store
                 .get(Space::Message, &key)?
                 .ok_or_else(|| StorageError::Corrupt {
-                    what: format!(
+                    detail: format!(
                         "message {position} of queue {} of shard {} is missing",
                         self.queue.0, self.shard.0
                     ),
-                    place: Place::State {
+                    location: StorageLocation::State {
                         space: Space::Message,
                     },
                 })?;
@@ -107,7 +107,7 @@ impl View {
     }
 }
 
-impl Iterator for View {
+impl Iterator for ShardSnapshot {
     type Item = Result<(Bytes, Bytes), StorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {

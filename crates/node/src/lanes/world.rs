@@ -1,48 +1,48 @@
 //! The routing table and the newest entries, as a leader sees them.
 
-use super::{Hosted, Realm};
+use super::{QueueGroup, ShardReplica};
 use crate::node::Node;
 use bytes::Bytes;
 use std::sync::{Arc, LazyLock};
-use warren_model::{NodeId, QueueId, Rules};
-use warren_queue::leader::{Definition, World};
+use warren_model::{NodeId, QueueId, QueueSettings};
+use warren_queue::leader::{LeaderEnv, QueueDefinition};
 
 /// Most queues share these.
-static NO_RULES: LazyLock<Arc<Rules>> = LazyLock::new(Arc::default);
+static DEFAULT_SETTINGS: LazyLock<Arc<QueueSettings>> = LazyLock::new(Arc::default);
 
-pub(super) struct LaneWorld<'a> {
+pub(super) struct WorkerEnvironment<'a> {
     pub(super) node: &'a Node,
-    pub(super) realm: Realm,
-    pub(super) hosted: &'a Hosted,
+    pub(super) group: QueueGroup,
+    pub(super) replica: &'a ShardReplica,
 }
 
-impl World for LaneWorld<'_> {
-    fn definition(&self, queue: QueueId) -> Option<Definition> {
+impl LeaderEnv for WorkerEnvironment<'_> {
+    fn definition(&self, queue: QueueId) -> Option<QueueDefinition> {
         let table = self.node.metadata().table().read();
         let view = table
             .queue_by_id(queue)
-            .filter(|view| view.place == self.realm.place(self.node))?;
-        let rules = table.rules(&view);
-        Some(Definition {
+            .filter(|view| view.place == self.group.location(self.node))?;
+        let settings = table.queue_settings(&view);
+        Some(QueueDefinition {
             vhost: view.vhost.into(),
             name: view.name.into(),
             auto_delete: view.auto_delete,
-            rules: if rules == **NO_RULES {
-                NO_RULES.clone()
+            settings: if settings == **DEFAULT_SETTINGS {
+                DEFAULT_SETTINGS.clone()
             } else {
-                rules.into()
+                settings.into()
             },
         })
     }
 
-    fn recent(&self, index: u64) -> Option<&Bytes> {
-        self.hosted.recent.get(index)
+    fn recent_entry(&self, index: u64) -> Option<&Bytes> {
+        self.replica.recent.get(index)
     }
 
-    fn heard(&self, node: NodeId) -> Option<u64> {
+    fn peer_activity(&self, node: NodeId) -> Option<u64> {
         if node == self.node.id() {
             return Some(0);
         }
-        self.node.transport()?.heard(node)
+        self.node.transport()?.datagrams_received(node)
     }
 }

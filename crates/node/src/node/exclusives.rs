@@ -1,7 +1,7 @@
 //! The exclusive queues of sessions that have ended.
 
-use super::{Node, UnderWay};
-use crate::node::COMMAND_DEADLINE;
+use super::{InFlightCounter, Node};
+use crate::node::COMMAND_TIMEOUT;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -10,9 +10,9 @@ use warren_model::planted;
 use warren_model::{Command, SessionId};
 
 /// Queues deleted by one entry. Nobody routes while an entry is applied: this many take some milliseconds.
-const AT_ONCE: usize = 512;
+const DELETE_BATCH_MAX: usize = 512;
 /// Before it is tried again.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Node {
     /// Deletes a session's exclusive queues, however long that takes; if this node dies before, its incarnation's end does it.
@@ -20,52 +20,56 @@ impl Node {
     pub(crate) fn delete_exclusive(
         self: Arc<Self>,
         session: SessionId,
-        proposals: Arc<UnderWay>,
+        proposals: Arc<InFlightCounter>,
     ) -> JoinHandle<()> {
-        let work = self.work.clone();
-        work.spawn(async move {
+        let runtime = self.runtime.clone();
+        runtime.spawn(async move {
             if planted!(ExclusivesKept) {
                 return;
             }
             loop {
-                let deleted = self.delete_in_parts(session).await;
-                let under_way = proposals.any();
+                let deleted = self.delete_exclusive_in_batches(session).await;
+                let in_flight = proposals.any();
                 match deleted {
-                    Ok(()) if !under_way => return,
+                    Ok(()) if !in_flight => return,
                     Ok(()) => {}
                     Err(error) => tracing::warn!(%session, %error, "exclusive queues of a closed connection are not deleted yet"),
                 }
                 if self.incarnation() != session.incarnation || self.is_stopping() {
                     return;
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         })
     }
 
     /// Deletes what is there of a session's exclusive queues: most of many by name, and the rest by the session's end.
-    async fn delete_in_parts(&self, session: SessionId) -> Result<(), ProposeError> {
+    async fn delete_exclusive_in_batches(&self, session: SessionId) -> Result<(), ProposeError> {
         loop {
-            let part = self.part_of_many(session);
-            if part.is_empty() {
+            let batch = self.next_deletion_batch(session);
+            if batch.is_empty() {
                 break;
             }
-            self.metadata().propose_all(part, COMMAND_DEADLINE).await?;
+            self.metadata().propose_all(batch, COMMAND_TIMEOUT).await?;
         }
         let end = Command::SessionClosed { session };
-        self.metadata().propose(end, COMMAND_DEADLINE).await?;
+        self.metadata().propose(end, COMMAND_TIMEOUT).await?;
         Ok(())
     }
 
     /// Deletes the first of a session's exclusive queues, if they are too many to go at once.
-    fn part_of_many(&self, session: SessionId) -> Vec<Command> {
+    fn next_deletion_batch(&self, session: SessionId) -> Vec<Command> {
         let table = self.metadata().table().read();
-        if table.exclusive_queues(session).nth(AT_ONCE).is_none() {
+        if table
+            .exclusive_queues(session)
+            .nth(DELETE_BATCH_MAX)
+            .is_none()
+        {
             return Vec::new();
         }
         table
             .exclusive_queues(session)
-            .take(AT_ONCE)
+            .take(DELETE_BATCH_MAX)
             .map(|queue| Command::DeleteQueue {
                 vhost: queue.vhost.to_owned(),
                 name: queue.name.to_owned(),

@@ -1,7 +1,7 @@
 //! The identity that a node reads from its storage, and its set-up at its first start.
 
 use super::NodeError;
-use crate::access::credentials::{draw_salt, hash_password};
+use crate::access::credentials::{generate_salt, hash_password};
 use rand::RngCore;
 use rand::rngs::StdRng;
 use warren_model::command::{PasswordHashing, Permission, User};
@@ -9,7 +9,7 @@ use warren_model::{Command, Incarnation, NodeId};
 use warren_storage::{Space, Storage, StorageError, Write};
 
 /// The node's identity, made at its first start, and the incarnation of this start.
-pub(super) fn identity(
+pub(super) fn load_identity(
     storage: &dyn Storage,
     random: &mut StdRng,
 ) -> Result<(NodeId, Incarnation), NodeError> {
@@ -64,13 +64,13 @@ pub(super) fn random_bytes<const N: usize>(random: &mut StdRng) -> [u8; N] {
     bytes
 }
 
-pub(super) fn first_user(
+pub(super) fn first_user_commands(
     name: &str,
     password: &str,
     hashing: PasswordHashing,
     random: &mut StdRng,
 ) -> Vec<Command> {
-    let salt = draw_salt(hashing, random);
+    let salt = generate_salt(hashing, random);
     let password_hash = hash_password(hashing, salt, password.as_bytes());
     let all = || ".*".to_owned();
     vec![

@@ -1,4 +1,4 @@
-//! Inquiries between nodes, mostly for operators. [`crate::operators::observe`] answers them.
+//! Inquiries between nodes, mostly for operators. [`crate::admin::observe`] answers them.
 //!
 //! Inquiries and answers are JSON in which everything has a default, so that nodes of neighbouring
 //! releases understand what both know. An inquiry lies in a frame's bulk; its empty head tells it
@@ -6,7 +6,7 @@
 //! nothing has come for some heartbeats.
 
 use crate::node::Node;
-use crate::sessions::alarms::watermarks::NewWatermarks;
+use crate::sessions::alarms::watermarks::WatermarkUpdate;
 use bytes::Bytes;
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
@@ -19,17 +19,17 @@ use warren_model::NodeId;
 use warren_transport::{Frame, TrafficClass};
 
 /// A node whose link brings nothing for so many looks at it, three heartbeats long, is dead or stands still.
-const SILENT_LOOKS: u32 = 12;
-const LOOK_AFTER: Duration = Duration::from_millis(50);
+const IDLE_POLLS_MAX: u32 = 12;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
-pub(crate) enum Inquiry {
+pub(crate) enum AdminRequest {
     Connections {
         #[serde(default)]
         after: u64,
         #[serde(default)]
-        detail: Detail,
+        detail: ConnectionDetail,
     },
     Node,
     /// Publish counts of exchanges: of all that come after one, in order, or of one.
@@ -46,7 +46,7 @@ pub(crate) enum Inquiry {
     },
     /// The limits of its alarms are to change.
     SetWatermarks {
-        new: NewWatermarks,
+        new: WatermarkUpdate,
     },
     /// How many logins were tried.
     Logins,
@@ -86,7 +86,7 @@ pub(crate) enum Inquiry {
 /// How much is told of connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Detail {
+pub enum ConnectionDetail {
     /// The connections alone.
     #[default]
     Connections,
@@ -101,32 +101,33 @@ pub(crate) type TicketId = [u8; 32];
 
 /// The answers of nodes, and the nodes that did not answer.
 #[derive(Clone, Debug)]
-pub struct Observed<T> {
+pub struct NodeResponses<T> {
     /// By node.
-    pub answers: Vec<(NodeId, T)>,
+    pub responses: Vec<(NodeId, T)>,
     /// They are up by the table, and did not answer in time.
-    pub silent: Vec<NodeId>,
+    pub unresponsive: Vec<NodeId>,
 }
 
-impl<T> Observed<T> {
+impl<T> NodeResponses<T> {
     /// A node's answer, if it gave one.
-    pub fn of(&self, node: NodeId) -> Option<&T> {
-        let mut all = self.answers.iter();
-        all.find(|(id, _)| *id == node).map(|(_, said)| said)
+    pub fn get(&self, node: NodeId) -> Option<&T> {
+        let mut all = self.responses.iter();
+        all.find(|(id, _)| *id == node)
+            .map(|(_, response)| response)
     }
 
     /// Whether a node has answered.
-    pub fn has_answered(&self, node: NodeId) -> bool {
-        self.of(node).is_some()
+    pub fn has_responded(&self, node: NodeId) -> bool {
+        self.get(node).is_some()
     }
 }
 
 impl Node {
     /// Asks all nodes that are up at once.
-    pub(crate) async fn of_all<T, F: Future<Output = Option<T>>>(
+    pub(crate) async fn request_all<T, F: Future<Output = Option<T>>>(
         &self,
-        ask: impl Fn(NodeId) -> F,
-    ) -> Observed<T> {
+        request: impl Fn(NodeId) -> F,
+    ) -> NodeResponses<T> {
         let up: Vec<NodeId> = {
             let table = self.metadata().table().read();
             let others = table.nodes().filter(|n| n.up && n.id != self.id());
@@ -135,32 +136,33 @@ impl Node {
                 .chain(others.map(|n| n.id))
                 .collect()
         };
-        let answers = join_all(up.iter().map(|&node| ask(node))).await;
-        let mut observed = Observed {
-            answers: Vec::new(),
-            silent: Vec::new(),
+        let results = join_all(up.iter().map(|&node| request(node))).await;
+        let mut collected = NodeResponses {
+            responses: Vec::new(),
+            unresponsive: Vec::new(),
         };
-        for (node, answer) in up.into_iter().zip(answers) {
-            match answer {
-                Some(answer) => observed.answers.push((node, answer)),
-                None => observed.silent.push(node),
+        for (node, result) in up.into_iter().zip(results) {
+            match result {
+                Some(response) => collected.responses.push((node, response)),
+                None => collected.unresponsive.push(node),
             }
         }
-        observed
+        collected
     }
 
-    pub(crate) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn admin_request<T: DeserializeOwned>(
         self: &Arc<Self>,
         node: NodeId,
-        inquiry: &Inquiry,
+        request: &AdminRequest,
         until: Instant,
     ) -> Option<T> {
         let bytes = if node == self.id() {
-            self.answer_own(serde_json::to_value(inquiry).ok()?).await?
+            self.handle_local_admin_request(serde_json::to_value(request).ok()?)
+                .await?
         } else {
-            let frame = Frame::new(Bytes::new(), serde_json::to_vec(inquiry).ok()?);
+            let frame = Frame::new(Bytes::new(), serde_json::to_vec(request).ok()?);
             let left = until.saturating_duration_since(Instant::now());
-            self.ask_peer(node, frame, left).await?.bulk.to_vec()
+            self.request_peer(node, frame, left).await?.bulk.to_vec()
         };
         serde_json::from_slice(&bytes)
             .inspect_err(|error| tracing::warn!(%node, %error, "a node's answer for operators cannot be read"))
@@ -168,27 +170,27 @@ impl Node {
     }
 
     /// Asks another node, and waits as long as it lives: one that was killed or stands still is given up long before its link is.
-    pub(crate) async fn ask_peer(
+    pub(crate) async fn request_peer(
         &self,
         node: NodeId,
         frame: Frame,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Option<Frame> {
         let transport = self.transport()?;
-        let silent = async {
+        let unresponsive = async {
             // Looks are counted, not time, so that it is not the other's silence if this process stood still.
-            let (mut heard, mut looks) = (transport.heard(node), 0);
-            while looks < SILENT_LOOKS {
-                tokio::time::sleep(LOOK_AFTER).await;
-                let now = transport.heard(node);
-                looks = if now == heard { looks + 1 } else { 0 };
-                heard = now;
+            let (mut received, mut idle_polls) = (transport.datagrams_received(node), 0);
+            while idle_polls < IDLE_POLLS_MAX {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                let now = transport.datagrams_received(node);
+                idle_polls = if now == received { idle_polls + 1 } else { 0 };
+                received = now;
             }
         };
         tokio::select! {
             biased;
-            reply = transport.request(node, TrafficClass::Delivery, frame, deadline) => reply.ok(),
-            () = silent => None,
+            reply = transport.request(node, TrafficClass::Delivery, frame, timeout) => reply.ok(),
+            () = unresponsive => None,
         }
     }
 }

@@ -1,18 +1,20 @@
 //! Messages between a node's parts, here or on other nodes: to lanes, to sessions, to nodes as such.
 
 use super::Node;
-use crate::lanes::LaneMessage;
 use crate::lanes::ShardMessage;
-use crate::node::directory::leaders::{self, KnownLeader};
-use crate::node::directory::owners::{Address, lane_of_shard};
+use crate::lanes::WorkerMessage;
+use crate::node::directory::leaders::{self, AnnouncedLeader};
+use crate::node::directory::owners::{WorkerAddress, worker_index_of_shard};
 use crate::operators::observe;
-use crate::sessions::alarms::Low;
-use crate::sessions::connection::Inbox;
+use crate::sessions::alarms::LowResources;
+use crate::sessions::connection::InboxMessage;
 use crate::shards::placer;
-use crate::wire::{ToNode, ToOwner, ToSession, encode_to_node, encode_to_owner, encode_to_session};
+use crate::wire::{
+    NodeMessage, ToQueueLeader, ToSession, encode_to_node, encode_to_session, encode_to_worker,
+};
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use warren_model::{Level, NodeId, SessionId, ShardId};
+use warren_model::{FeatureLevel, NodeId, SessionId, ShardId};
 use warren_transport::TrafficClass;
 
 /// The node that a lane is on cannot be reached now.
@@ -20,19 +22,22 @@ use warren_transport::TrafficClass;
 pub(crate) struct Unreachable;
 
 impl Node {
-    fn level(&self) -> Level {
+    fn level(&self) -> FeatureLevel {
         self.metadata().table().level()
     }
 
     /// Sends a message to the lane of a shard that this node has a replica of.
-    pub(crate) fn to_shard(&self, shard: ShardId, message: ShardMessage) {
+    pub(crate) fn send_to_shard(&self, shard: ShardId, message: ShardMessage) {
         // Lanes live as long as the node.
-        let _ = self.send_here(lane_of_shard(shard), LaneMessage::Shard(shard, message));
+        let _ = self.send_to_local_worker(
+            worker_index_of_shard(shard),
+            WorkerMessage::Shard(shard, message),
+        );
     }
 
-    pub(crate) fn send_to_node(self: &Arc<Self>, to: NodeId, message: ToNode) {
+    pub(crate) fn send_to_node(self: &Arc<Self>, to: NodeId, message: NodeMessage) {
         if to == self.id {
-            return self.from_node(to, message);
+            return self.handle_node_message(to, message);
         }
         match encode_to_node(&message, self.level()) {
             Ok(frame) => {
@@ -46,44 +51,48 @@ impl Node {
     }
 
     /// Sends a message to each node that is linked now.
-    pub(crate) fn send_to_linked(self: &Arc<Self>, message: &ToNode) {
-        for peer in self.linked() {
+    pub(crate) fn send_to_linked(self: &Arc<Self>, message: &NodeMessage) {
+        for peer in self.linked_peers() {
             self.send_to_node(peer, message.clone());
         }
     }
 
-    pub(super) fn from_node(self: &Arc<Self>, from: NodeId, message: ToNode) {
+    pub(super) fn handle_node_message(self: &Arc<Self>, from: NodeId, message: NodeMessage) {
         match message {
-            ToNode::Leads { shard, term } => {
-                leaders::announced(self, shard, KnownLeader { term, node: from });
+            NodeMessage::LeaderElected { shard, term } => {
+                leaders::handle_announcement(self, shard, AnnouncedLeader { term, node: from });
             }
-            ToNode::Reattached { shard, term } => {
-                self.to_shard(shard, ShardMessage::Reattached { node: from, term });
+            NodeMessage::Reattached { shard, term } => {
+                self.send_to_shard(shard, ShardMessage::Reattached { node: from, term });
             }
-            ToNode::Low { memory, disk } => {
-                self.alarms().peer_is_low(from, Some(Low { memory, disk }))
+            NodeMessage::Alarms { memory, disk } => self
+                .alarms()
+                .set_peer_alarms(from, Some(LowResources { memory, disk })),
+            NodeMessage::LeadershipRequest { shard } => {
+                self.placer_inbox.record_leadership_request(shard, from)
             }
-            ToNode::Wants { shard } => self.placer.note_want(shard, from),
-            ToNode::HasReplica { shard, last_log } => {
+            NodeMessage::MembershipQuery { shard, last_log } => {
                 if placer::has_removed(self, shard, from) {
-                    self.send_to_node(from, ToNode::Released { shard, last_log });
+                    self.send_to_node(from, NodeMessage::ReplicaRemoved { shard, last_log });
                 }
             }
-            ToNode::Released { shard, last_log } => self.placer.note_released(shard, last_log),
-            ToNode::Usage(usage) => self.access.in_use.heard(from, Some(usage)),
+            NodeMessage::ReplicaRemoved { shard, last_log } => {
+                self.placer_inbox.record_removal(shard, last_log)
+            }
+            NodeMessage::Usage(usage) => self.access.usage.set_peer_usage(from, Some(usage)),
         }
     }
 
     /// Sends a message to a lane, here or on another node. Fails at once if that node is not linked.
-    pub(crate) fn send_to_lane(
+    pub(crate) fn send_to_worker(
         &self,
-        address: Address,
-        message: ToOwner,
+        address: WorkerAddress,
+        message: ToQueueLeader,
     ) -> Result<(), Unreachable> {
         if address.node == self.id {
-            return self.send_here(address.lane, LaneMessage::Owner(message));
+            return self.send_to_local_worker(address.worker, WorkerMessage::Session(message));
         }
-        let frame = encode_to_owner(address.lane, &message, self.level()).map_err(|error| {
+        let frame = encode_to_worker(address.worker, &message, self.level()).map_err(|error| {
             tracing::error!(%error, "a message to a queue's owner could not be encoded");
             Unreachable
         })?;
@@ -94,9 +103,13 @@ impl Node {
             .map_err(|_| Unreachable)
     }
 
-    pub(crate) fn send_here(&self, lane: u8, message: LaneMessage) -> Result<(), Unreachable> {
-        self.lanes
-            .get(usize::from(lane))
+    pub(crate) fn send_to_local_worker(
+        &self,
+        worker: u8,
+        message: WorkerMessage,
+    ) -> Result<(), Unreachable> {
+        self.workers
+            .get(usize::from(worker))
             .ok_or(Unreachable)?
             .send(message)
             .map_err(|_| Unreachable)
@@ -106,7 +119,7 @@ impl Node {
     pub(crate) fn send_to_session(&self, session: SessionId, events: Vec<ToSession>) {
         if session.node == self.id {
             if session.incarnation == self.incarnation() {
-                self.to_inbox(session.number, events);
+                self.send_to_local_session(session.number, events);
             }
             return;
         }
@@ -122,34 +135,34 @@ impl Node {
         }
     }
 
-    pub(super) fn to_inbox(&self, session: u64, events: Vec<ToSession>) {
+    pub(super) fn send_to_local_session(&self, session: u64, events: Vec<ToSession>) {
         if let Some(inbox) = self.sessions.read().get(&session) {
             for event in events {
                 // The receiver goes when the session does.
-                let _ = inbox.send(Inbox::Owner(event));
+                let _ = inbox.send(InboxMessage::Queue(event));
             }
         }
     }
 
     /// Answers an inquiry of this node's own.
     // Boxed, or each crate that inquires compiles every answer once more.
-    pub(crate) fn answer_own(
+    pub(crate) fn handle_local_admin_request(
         self: &Arc<Self>,
-        inquiry: serde_json::Value,
+        request: serde_json::Value,
     ) -> BoxFuture<'_, Option<Vec<u8>>> {
-        Box::pin(observe::answer_to(self, inquiry))
+        Box::pin(observe::execute_request(self, request))
     }
 
-    pub(crate) fn broadcast(&self, message: impl Fn() -> Inbox) {
+    pub(crate) fn broadcast_to_sessions(&self, message: impl Fn() -> InboxMessage) {
         for inbox in self.sessions.read().values() {
             let _ = inbox.send(message());
         }
     }
 
     /// Sends each lane of this node a message.
-    pub(crate) fn to_all_lanes(&self, mut message: impl FnMut() -> LaneMessage) {
-        for lane in &self.lanes {
-            let _ = lane.send(message());
+    pub(crate) fn broadcast_to_workers(&self, mut message: impl FnMut() -> WorkerMessage) {
+        for worker in &self.workers {
+            let _ = worker.send(message());
         }
     }
 }

@@ -1,21 +1,21 @@
 //! The start of a node: its identity, the metadata group, lanes, links, and its standing tasks.
 
-use super::first_start::{first_user, identity, random_bytes};
-use super::wiring::Wiring;
+use super::first_start::{first_user_commands, load_identity, random_bytes};
+use super::wiring::NodeCallbacks;
 use super::{Node, NodeError};
 use crate::access::AccessState;
 use crate::access::roster::Roster;
 use crate::config::Config;
-use crate::lanes::Lane;
+use crate::lanes::Worker;
 use crate::node::counters::Counters;
-use crate::node::directory::leaders::Leaders;
-use crate::node::directory::owners::{CurrentOwners, LANES};
+use crate::node::directory::leaders::ShardLeaders;
+use crate::node::directory::owners::{AssignmentCache, WORKER_COUNT};
 use crate::operators::history::History;
 use crate::sessions::alarms::AlarmState;
 use crate::sessions::alarms::watermarks::{Watermarks, watch_disk};
 use crate::sessions::registry::Registry;
 use crate::sessions::replies::Recipients;
-use crate::shards::desk::Desk;
+use crate::shards::desk::PlacerInbox;
 use crate::shards::placer::Placer;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -27,7 +27,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use warren_consensus::{Editions, Metadata, Shards, ShardsConfig};
+use warren_consensus::{DataGenerations, Metadata, Shards, ShardsConfig};
 use warren_model::command::PasswordHashing;
 use warren_storage::{Space, Storage};
 use warren_transport::{Hello, Network, Transport};
@@ -44,26 +44,26 @@ impl Node {
         config: Config,
         storage: Arc<dyn Storage>,
         network: Arc<dyn Network>,
-        work: Handle,
+        runtime: Handle,
     ) -> BoxFuture<'static, Result<Arc<Self>, NodeError>> {
-        Self::unboxed_start(config, storage, network, work).boxed()
+        Self::unboxed_start(config, storage, network, runtime).boxed()
     }
 
     async fn unboxed_start(
         config: Config,
         storage: Arc<dyn Storage>,
         network: Arc<dyn Network>,
-        work: Handle,
+        runtime: Handle,
     ) -> Result<Arc<Self>, NodeError> {
         let mut random = match config.seed {
             Some(seed) => StdRng::seed_from_u64(seed),
             None => StdRng::from_os_rng(),
         };
-        let editions = Editions::new(storage);
-        let storage = editions.storage();
-        let (id, incarnation) = identity(&*storage, &mut random)?;
-        let (lanes, inboxes): (Vec<_>, Vec<_>) =
-            (0..LANES).map(|_| mpsc::unbounded_channel()).unzip();
+        let generations = DataGenerations::new(storage);
+        let storage = generations.storage();
+        let (id, incarnation) = load_identity(&*storage, &mut random)?;
+        let (workers, inboxes): (Vec<_>, Vec<_>) =
+            (0..WORKER_COUNT).map(|_| mpsc::unbounded_channel()).unzip();
         let (raft_seed, shards_seed, quic_seed) = (
             random.next_u64(),
             random.next_u64(),
@@ -78,7 +78,7 @@ impl Node {
             {
                 Vec::new()
             }
-            Some((name, password)) => first_user(name, password, hashing, &mut random),
+            Some((name, password)) => first_user_commands(name, password, hashing, &mut random),
             None => Vec::new(),
         };
         // Apart from the node's own randomness: nothing that can be seen depends on it.
@@ -89,12 +89,12 @@ impl Node {
             storage,
             metadata: OnceLock::new(),
             transport: OnceLock::new(),
-            shards: Shards::new(ShardsConfig::new(id, shards_seed), editions.clone()),
-            leaders: Leaders::default(),
-            linked: RwLock::default(),
-            placer: Desk::default(),
-            owners: OnceLock::new(),
-            lanes,
+            shards: Shards::new(ShardsConfig::new(id, shards_seed), generations.clone()),
+            leaders: ShardLeaders::default(),
+            linked_peers: RwLock::default(),
+            placer_inbox: PlacerInbox::default(),
+            assignment: OnceLock::new(),
+            workers,
             sessions: RwLock::default(),
             last_session: AtomicU64::new(0),
             random: Mutex::new(random),
@@ -108,9 +108,9 @@ impl Node {
             certificates: RwLock::default(),
             started: Instant::now(),
             resetting: AtomicBool::new(false),
-            endings: Mutex::default(),
+            incarnations: Mutex::default(),
             stopping: AtomicBool::new(false),
-            work,
+            runtime,
             config,
         });
         let config = &node.config;
@@ -125,17 +125,17 @@ impl Node {
         group.http = config.http.clone();
         group.seeds = config.peers.clone();
         group.rejoins = config.rejoins;
-        group.may_be_copy = config.may_be_copy;
+        group.may_be_copy = config.may_be_restored;
         group.shards = config.shards;
-        group.knows = config.knows;
+        group.max_level = config.max_feature_level;
         group.first_commands = first_commands;
-        let wiring = Arc::new(Wiring(Arc::downgrade(&node)));
-        let metadata = Metadata::open(group, editions, wiring.clone()).await?;
+        let wiring = Arc::new(NodeCallbacks(Arc::downgrade(&node)));
+        let metadata = Metadata::open(group, generations, wiring.clone()).await?;
         let cluster = {
             let table = metadata.table().read();
-            let _ = node.owners.set(CurrentOwners::new(&table));
+            let _ = node.assignment.set(AssignmentCache::new(&table));
             let _ = node.access.roster.set(Roster::new(&table));
-            node.endings.lock().look(table.nodes());
+            node.incarnations.lock().update(table.nodes());
             table.cluster()
         };
         if let Some((_, shards)) = cluster
@@ -150,8 +150,8 @@ impl Node {
         if node.metadata.set(metadata.clone()).is_err() {
             unreachable!("a node is started once");
         }
-        for (number, inbox) in (0..).zip(inboxes) {
-            node.work.spawn(Lane::run(node.clone(), number, inbox));
+        for (index, inbox) in (0..).zip(inboxes) {
+            node.runtime.spawn(Worker::run(node.clone(), index, inbox));
         }
         let hello = Hello {
             cluster: cluster.map(|(cluster, _)| cluster),
@@ -160,7 +160,7 @@ impl Node {
             incarnation,
             address: config.address.clone(),
             version: LINK_VERSION,
-            level: config.knows,
+            level: config.max_feature_level,
         };
         let mut links = warren_transport::Config::new(
             config.bind,
@@ -173,14 +173,16 @@ impl Node {
         let _ = node.transport.set(transport.clone());
         node.shards.start(transport.clone());
         metadata.start(transport);
-        node.work.spawn(Placer::run(node.clone()));
-        node.work.spawn(watch_disk(node.clone()));
-        node.work.spawn(crate::access::limits::tell(node.clone()));
-        let standings = node.metadata().standings();
-        node.work.spawn(crate::shards::older_data::tend(
-            Arc::downgrade(&node),
-            standings,
-        ));
+        node.runtime.spawn(Placer::run(node.clone()));
+        node.runtime.spawn(watch_disk(node.clone()));
+        node.runtime
+            .spawn(crate::access::limits::broadcast_usage(node.clone()));
+        let rollback_status = node.metadata().watch_rollback_status();
+        node.runtime
+            .spawn(crate::shards::older_data::watch_for_rollback(
+                Arc::downgrade(&node),
+                rollback_status,
+            ));
         tracing::info!(node = %id, name = config.name, incarnation = incarnation.0, links = %config.bind, "node started");
         Ok(node)
     }

@@ -2,81 +2,88 @@
 
 use super::Node;
 use crate::access::audit;
-use crate::lanes::{LaneMessage, lane_at};
-use crate::node::counters::churn::Churned;
-use crate::sessions::connection::Inbox;
+use crate::lanes::{WorkerMessage, worker_index_at};
+use crate::node::counters::churn::ChurnEvent;
+use crate::sessions::connection::InboxMessage;
 use crate::sessions::replies;
-use crate::wire::{FromPeer, ToNode, decode_from_peer, decode_to_session};
+use crate::wire::{NodeMessage, PeerMessage, decode_from_peer, decode_to_session};
 use std::sync::Weak;
-use warren_consensus::Hooks;
-use warren_model::command::Place;
+use warren_consensus::MetadataHooks;
+use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId};
-use warren_routing::Event;
+use warren_routing::TableEvent;
 use warren_transport::{Frame, Handler, Hello, LinkId, ReplyTo, TrafficClass};
 
 /// The hooks that the metadata group and the links call. Holds the node weakly: the node holds
 /// them.
-pub(super) struct Wiring(pub(super) Weak<Node>);
+pub(super) struct NodeCallbacks(pub(super) Weak<Node>);
 
-impl Hooks for Wiring {
-    fn applied(&self, _: u64, events: &[Event]) {
+impl MetadataHooks for NodeCallbacks {
+    fn applied(&self, _: u64, events: &[TableEvent]) {
         let Some(node) = self.0.upgrade() else { return };
         // Before the node is put together, there is nobody to tell.
         if node.metadata.get().is_none() {
             return;
         }
         let mut deleted: Vec<QueueId> = Vec::new();
-        let (mut members, mut rules) = (false, false);
+        let (mut members_changed, mut settings_changed) = (false, false);
         let mut created = 0;
         for event in events {
             match event {
-                Event::QueueDeleted { id, .. } => deleted.push(*id),
-                Event::ExchangeDeleted { vhost, name } => {
-                    node.counters.traffic.deleted(vhost, name)
+                TableEvent::QueueDeleted { id, .. } => deleted.push(*id),
+                TableEvent::ExchangeDeleted { vhost, name } => {
+                    node.counters.traffic.remove(vhost, name)
                 }
-                Event::UserDeleted { name } => {
-                    node.broadcast(|| Inbox::UserDeleted(name.clone()));
-                    node.registry.cut_off(|info| info.user == *name);
+                TableEvent::UserDeleted { name } => {
+                    node.broadcast_to_sessions(|| InboxMessage::UserDeleted(name.clone()));
+                    node.registry.abort_after_grace(|info| info.user == *name);
                 }
-                Event::VhostDeleted { name } => {
-                    node.broadcast(|| Inbox::VhostDeleted(name.clone()));
-                    node.registry.cut_off(|info| info.vhost == *name);
+                TableEvent::VhostDeleted { name } => {
+                    node.broadcast_to_sessions(|| InboxMessage::VhostDeleted(name.clone()));
+                    node.registry.abort_after_grace(|info| info.vhost == *name);
                 }
-                Event::MembersChanged { .. } => members = true,
-                Event::LimitsChanged => node.access.in_use.kick(),
-                Event::ShardMoved { .. } | Event::ShardsPlaced => node.placer.wake(),
-                Event::QueueCreated { id, place } => {
+                TableEvent::MembersChanged { .. } => members_changed = true,
+                TableEvent::LimitsChanged => node.access.usage.notify_changed(),
+                TableEvent::ShardMoved { .. } | TableEvent::ShardsPlaced => {
+                    node.placer_inbox.wake()
+                }
+                TableEvent::QueueCreated { id, place } => {
                     created += 1;
-                    let owner = match *place {
-                        Place::Shard(shard) => node.leaders.get(shard).map(|leader| leader.node),
-                        Place::Node(owner, _) => Some(owner),
+                    let queue_leader = match *place {
+                        QueueLocation::Shard(shard) => {
+                            node.leaders.get(shard).map(|leader| leader.node)
+                        }
+                        QueueLocation::Node(node_id, _) => Some(node_id),
                     };
-                    if owner == Some(node.id) {
+                    if queue_leader == Some(node.id) {
                         // Lanes live as long as the node.
-                        let _ = node.send_here(lane_at(*id, *place), LaneMessage::Created(*id));
+                        let _ = node.send_to_local_worker(
+                            worker_index_at(*id, *place),
+                            WorkerMessage::Created(*id),
+                        );
                     }
                 }
-                Event::RulesChanged => rules = true,
+                TableEvent::QueueSettingsChanged => settings_changed = true,
                 // A session's remembered permissions are checked anew at each use. As in RabbitMQ,
                 // consumers go on without the permission that they began with.
-                Event::UserChanged { .. } => {}
+                TableEvent::UserChanged { .. } => {}
             }
         }
         if created + deleted.len() > 0 && node.metadata().leader() == Some(node.id) {
             node.counters
                 .churn
-                .count(Churned::QueueCreated, created as u64);
+                .count(ChurnEvent::QueueCreated, created as u64);
             let gone = deleted.len() as u64;
-            node.counters.churn.count(Churned::QueueDeleted, gone);
+            node.counters.churn.count(ChurnEvent::QueueDeleted, gone);
         }
         if !deleted.is_empty() {
-            node.to_all_lanes(|| LaneMessage::Deleted(deleted.clone()));
+            node.broadcast_to_workers(|| WorkerMessage::Deleted(deleted.clone()));
         }
-        if rules {
-            node.to_all_lanes(|| LaneMessage::Revise);
+        if settings_changed {
+            node.broadcast_to_workers(|| WorkerMessage::Reconcile);
         }
-        if members {
-            node.members_changed();
+        if members_changed {
+            node.on_members_changed();
         }
     }
 
@@ -85,21 +92,21 @@ impl Hooks for Wiring {
         if node.metadata.get().is_some() {
             {
                 let table = node.metadata().table().read();
-                let is_there = |vhost: &str, name: &str| table.exchange(vhost, name).is_some();
-                node.counters.traffic.retain(is_there);
-                node.registry.cut_off(|info| {
+                let exists = |vhost: &str, name: &str| table.exchange(vhost, name).is_some();
+                node.counters.traffic.retain(exists);
+                node.registry.abort_after_grace(|info| {
                     table.user(&info.user).is_none() || !table.vhost_exists(&info.vhost)
                 });
             }
-            node.access.in_use.kick();
-            node.broadcast(|| Inbox::TableReplaced);
-            node.to_all_lanes(|| LaneMessage::Revise);
-            node.members_changed();
+            node.access.usage.notify_changed();
+            node.broadcast_to_sessions(|| InboxMessage::TableReplaced);
+            node.broadcast_to_workers(|| WorkerMessage::Reconcile);
+            node.on_members_changed();
         }
     }
 }
 
-impl Handler for Wiring {
+impl Handler for NodeCallbacks {
     fn admit(&self, peer: &Hello) -> Result<(), String> {
         match self
             .0
@@ -112,7 +119,7 @@ impl Handler for Wiring {
         }
     }
 
-    fn turned_away(&self, who: &str, address: &str, reason: &str) {
+    fn incoming_refused(&self, who: &str, address: &str, reason: &str) {
         audit::member_refused(who, address, reason);
     }
 
@@ -120,15 +127,15 @@ impl Handler for Wiring {
         if let Some(node) = self.0.upgrade() {
             node.metadata().on_link_up(peer);
             node.shards.on_link_up(peer.node);
-            node.linked.write().insert(peer.node);
+            node.linked_peers.write().insert(peer.node);
             // Messages lost with an earlier link are sent again: the shards led here, and to the
             // peer's shards, what sessions are waiting for.
-            for (shard, term) in node.leaders.of(node.id) {
-                node.send_to_node(peer.node, ToNode::Leads { shard, term });
+            for (shard, term) in node.leaders.led_by(node.id) {
+                node.send_to_node(peer.node, NodeMessage::LeaderElected { shard, term });
             }
-            node.alarms().tell_alarms(peer.node);
-            node.access().tell_usage(peer.node);
-            node.placer.wake();
+            node.alarms().send_alarms_to(peer.node);
+            node.access().send_usage_to(peer.node);
+            node.placer_inbox.wake();
         }
     }
 
@@ -136,12 +143,12 @@ impl Handler for Wiring {
         let Some(node) = self.0.upgrade() else { return };
         node.metadata().on_link_down(peer);
         node.shards.on_link_down(peer.node);
-        node.linked.write().remove(&peer.node);
-        node.alarms().peer_is_low(peer.node, None);
-        node.access.in_use.heard(peer.node, None);
+        node.linked_peers.write().remove(&peer.node);
+        node.alarms().set_peer_alarms(peer.node, None);
+        node.access.usage.set_peer_usage(peer.node, None);
         // Nothing that was under way will be answered, and what the peer's sessions hold here goes back.
-        node.broadcast(|| Inbox::NodeLost(peer.node));
-        node.to_all_lanes(|| LaneMessage::PeerGone(peer.node, None));
+        node.broadcast_to_sessions(|| InboxMessage::NodeLost(peer.node));
+        node.broadcast_to_workers(|| WorkerMessage::PeerGone(peer.node, None));
     }
 
     fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
@@ -155,16 +162,18 @@ impl Handler for Wiring {
                 node.shards.on_message(from, class, frame);
                 Ok(())
             }
-            TrafficClass::Publish if replies::is_marked(&frame) => replies::receive(&node, &frame),
+            TrafficClass::Publish if replies::is_reply_frame(&frame) => {
+                replies::receive(&node, &frame)
+            }
             TrafficClass::Publish => decode_from_peer(frame).map(|message| match message {
-                FromPeer::Owner(lane, message) => {
-                    let _ = node.send_here(lane, LaneMessage::Owner(message));
+                PeerMessage::Worker(worker, message) => {
+                    let _ = node.send_to_local_worker(worker, WorkerMessage::Session(message));
                 }
-                FromPeer::Node(message) => node.from_node(from, message),
+                PeerMessage::Node(message) => node.handle_node_message(from, message),
             }),
             TrafficClass::Delivery => decode_to_session(frame).map(|envelope| {
                 if envelope.incarnation == node.incarnation() {
-                    node.to_inbox(envelope.session, envelope.events);
+                    node.send_to_local_session(envelope.session, envelope.events);
                 }
             }),
         };
@@ -182,20 +191,20 @@ impl Handler for Wiring {
             TrafficClass::Shard | TrafficClass::ShardHeartbeat => {
                 node.shards.on_request(from, class, frame, reply)
             }
-            TrafficClass::Publish if replies::is_marked(&frame) => {
-                replies::answer(&node, &frame, reply)
+            TrafficClass::Publish if replies::is_reply_frame(&frame) => {
+                replies::handle_lookup(&node, &frame, reply)
             }
             TrafficClass::Publish => {
                 tracing::warn!(%from, "a peer asked where there is nothing to ask")
             }
             TrafficClass::Delivery if frame.head.is_empty() => {
-                crate::operators::observe::answer(&node, frame, reply)
+                crate::operators::observe::handle_request(&node, frame, reply)
             }
-            TrafficClass::Delivery => crate::operators::counts::answer(&node, frame, reply),
+            TrafficClass::Delivery => crate::operators::counts::handle_request(&node, frame, reply),
         }
     }
 
-    fn refused(&self, peer_address: &str, reason: String) {
+    fn dial_refused(&self, peer_address: &str, reason: String) {
         tracing::debug!(peer = peer_address, reason, "a peer refuses to be linked");
     }
 }
@@ -203,14 +212,14 @@ impl Handler for Wiring {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::COMMAND_DEADLINE;
-    use crate::testing::{Amqp, start};
+    use crate::node::COMMAND_TIMEOUT;
+    use crate::testing::{TestClient, start};
     use std::sync::Arc;
     use warren_model::Command;
     use warren_protocol::Method;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_snapshot_that_lacks_a_connections_user_or_virtual_host_closes_it() {
+    async fn snapshot_without_user_or_vhost_closes_connection() {
         let deletions = [
             Command::DeleteUser {
                 name: "guest".into(),
@@ -219,13 +228,13 @@ mod tests {
         ];
         for deletion in deletions {
             let node = start().await;
-            let wiring = Wiring(Arc::downgrade(&node));
-            let mut client = Amqp::open(&node).await;
+            let wiring = NodeCallbacks(Arc::downgrade(&node));
+            let mut client = TestClient::open(&node).await;
             wiring.replaced(0);
             client.declare("q").await;
             // A snapshot brings no events: the session must not hear of the deletion itself.
             let sessions = std::mem::take(&mut *node.sessions.write());
-            let deleted = node.metadata().propose(deletion, COMMAND_DEADLINE).await;
+            let deleted = node.metadata().propose(deletion, COMMAND_TIMEOUT).await;
             deleted.unwrap();
             *node.sessions.write() = sessions;
             wiring.replaced(0);

@@ -1,11 +1,11 @@
 //! How many messages and consumers queues have, asked of their owners wherever they are: for listings.
 
-use crate::lanes::LaneMessage;
+use crate::lanes::WorkerMessage;
 use crate::node::Node;
-use crate::node::counters::queue_rows::{self, QueueStats, Told};
-use crate::node::directory::leaders::KnownLeader;
-use crate::node::directory::ownership::Ownership;
-use crate::operators::Operators;
+use crate::node::counters::queue_rows::{self, QueueStats, QueueStatsReport};
+use crate::node::directory::leaders::AnnouncedLeader;
+use crate::node::directory::ownership::LeaderDirectory;
+use crate::operators::Admin;
 use bytes::Bytes;
 use futures::future::join_all;
 use rkyv::rancor;
@@ -14,104 +14,108 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_model::command::Place;
+use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId, ShardId};
-use warren_queue::Counts;
+use warren_queue::MessageCounts;
 use warren_routing::Table;
 use warren_transport::{Frame, ReplyTo};
 
 /// How long a shard without a leader may hold up a listing. A hand-over takes less than a tenth of it.
-const CHANGING_HANDS_MAX: Duration = Duration::from_millis(500);
-const LOOK_AFTER: Duration = Duration::from_millis(5);
+const LEADER_WAIT_MAX: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Owners' reports on their queues.
 #[derive(Debug, Default)]
 pub struct QueueCounts {
     /// By queue, as far as they have been in use.
-    pub queues: BTreeMap<QueueId, (Counts, QueueStats)>,
+    pub queues: BTreeMap<QueueId, (MessageCounts, QueueStats)>,
     /// Nodes that did not answer in time.
-    pub silent: BTreeSet<NodeId>,
+    pub unresponsive: BTreeSet<NodeId>,
     /// The node that answered as each shard's leader.
     leaders: BTreeMap<ShardId, NodeId>,
 }
 
 impl QueueCounts {
     /// The node that answered for a place's queues: those that it does not count are empty. None if nobody did.
-    pub fn owner(&self, place: Place, ownership: &Ownership) -> Option<NodeId> {
-        match place {
-            Place::Shard(shard) => self.leaders.get(&shard).copied(),
-            Place::Node(..) => ownership
-                .of_place(place)
-                .filter(|node| !self.silent.contains(node)),
+    pub fn reporting_node(
+        &self,
+        location: QueueLocation,
+        leaders: &LeaderDirectory,
+    ) -> Option<NodeId> {
+        match location {
+            QueueLocation::Shard(shard) => self.leaders.get(&shard).copied(),
+            QueueLocation::Node(..) => leaders
+                .leader_of(location)
+                .filter(|node| !self.unresponsive.contains(node)),
         }
     }
 
-    fn add(&mut self, node: NodeId, told: Option<Told>) {
-        let Some(told) = told else {
-            self.silent.insert(node);
+    fn add(&mut self, node: NodeId, report: Option<QueueStatsReport>) {
+        let Some(report) = report else {
+            self.unresponsive.insert(node);
             return;
         };
-        self.silent.remove(&node);
+        self.unresponsive.remove(&node);
         self.leaders
-            .extend(told.led.into_iter().map(|shard| (shard, node)));
-        let counted = told.queues.into_iter();
+            .extend(report.led_shards.into_iter().map(|shard| (shard, node)));
+        let counted = report.queues.into_iter();
         self.queues
             .extend(counted.map(|(id, counts, stats)| (id, (counts, stats))));
     }
 
     /// Whether a shard is between two leaders: the last one that is known lives, and did not answer as such.
-    fn changes_hands(&self, shard: ShardId, last: Option<KnownLeader>) -> bool {
+    fn is_changing_leader(&self, shard: ShardId, last: Option<AnnouncedLeader>) -> bool {
         !self.leaders.contains_key(&shard)
-            && last.is_none_or(|leader| !self.silent.contains(&leader.node))
+            && last.is_none_or(|leader| !self.unresponsive.contains(&leader.node))
     }
 }
 
-impl Operators<'_> {
+impl Admin<'_> {
     /// This node's report on these queues; on all its queues that are in use if none are named.
-    pub(crate) async fn counts_here(self, ids: Option<Vec<QueueId>>) -> Told {
+    pub(crate) async fn local_report(self, ids: Option<Vec<QueueId>>) -> QueueStatsReport {
         let mut replies = Vec::new();
-        self.node.to_all_lanes(|| {
+        self.node.broadcast_to_workers(|| {
             let (sender, receiver) = oneshot::channel();
             replies.push(receiver);
-            LaneMessage::Counts(ids.clone(), sender)
+            WorkerMessage::Counts(ids.clone(), sender)
         });
-        let mut all = Told::default();
-        for told in join_all(replies).await.into_iter().flatten() {
-            all.led.extend(told.led);
-            all.queues.extend(told.queues);
+        let mut all = QueueStatsReport::default();
+        for report in join_all(replies).await.into_iter().flatten() {
+            all.led_shards.extend(report.led_shards);
+            all.queues.extend(report.queues);
         }
         all
     }
 
     /// Numbers of this node's own queues that are in use.
-    pub async fn own_queue_counts(self) -> BTreeMap<QueueId, (Counts, QueueStats)> {
+    pub async fn local_queue_counts(self) -> BTreeMap<QueueId, (MessageCounts, QueueStats)> {
         let mut counts = QueueCounts::default();
-        counts.add(self.node.id(), Some(self.counts_here(None).await));
+        counts.add(self.node.id(), Some(self.local_report(None).await));
         counts.queues
     }
 
     /// Counts of these queues from their owners, or of all from every node, as far as they answer before the deadline. Shards that change hands meanwhile are
     /// waited for, for a moment: neither leader would count what they hold.
-    pub async fn queue_counts(self, ids: Option<Vec<QueueId>>, deadline: Duration) -> QueueCounts {
-        let begun = Instant::now();
-        let patience = deadline.min(CHANGING_HANDS_MAX);
+    pub async fn queue_counts(self, ids: Option<Vec<QueueId>>, timeout: Duration) -> QueueCounts {
+        let started = Instant::now();
+        let leader_wait = timeout.min(LEADER_WAIT_MAX);
         let mut counts = QueueCounts::default();
         loop {
             let shards = self.shards_of(ids.as_deref());
-            let known = shards.into_iter().map(|s| (s, self.node.leaders().get(s)));
-            let mut changing: Vec<(ShardId, Option<KnownLeader>)> = known.collect();
-            let left = deadline.saturating_sub(begun.elapsed());
-            self.ask_owners(ids.as_deref(), left, &mut counts).await;
-            changing.retain(|(shard, last)| counts.changes_hands(*shard, *last));
-            if changing.is_empty() || begun.elapsed() >= patience {
+            let with_leaders = shards.into_iter().map(|s| (s, self.node.leaders().get(s)));
+            let mut changing: Vec<(ShardId, Option<AnnouncedLeader>)> = with_leaders.collect();
+            let left = timeout.saturating_sub(started.elapsed());
+            self.query_leaders(ids.as_deref(), left, &mut counts).await;
+            changing.retain(|(shard, last)| counts.is_changing_leader(*shard, *last));
+            if changing.is_empty() || started.elapsed() >= leader_wait {
                 return counts;
             }
-            let has_new_leader = |(shard, last): &(ShardId, Option<KnownLeader>)| {
+            let has_new_leader = |(shard, last): &(ShardId, Option<AnnouncedLeader>)| {
                 let now = self.node.leaders().get(*shard);
                 now.is_some() && now != *last
             };
-            while !changing.iter().all(has_new_leader) && begun.elapsed() < patience {
-                tokio::time::sleep(LOOK_AFTER).await;
+            while !changing.iter().all(has_new_leader) && started.elapsed() < leader_wait {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -120,69 +124,73 @@ impl Operators<'_> {
     fn shards_of(self, ids: Option<&[QueueId]>) -> BTreeSet<ShardId> {
         let table = self.node.metadata().table().read();
         let Some(ids) = ids else {
-            let all = (0..self.node.owners(&table).shards()).map(ShardId);
+            let all = (0..self.node.assignment(&table).shards()).map(ShardId);
             return all.filter(|s| table.placement(*s).is_some()).collect();
         };
         let places = ids
             .iter()
             .filter_map(|id| Some(table.queue_by_id(*id)?.place));
         places
-            .filter_map(|place| match place {
-                Place::Shard(shard) => Some(shard),
-                Place::Node(..) => None,
+            .filter_map(|location| match location {
+                QueueLocation::Shard(shard) => Some(shard),
+                QueueLocation::Node(..) => None,
             })
             .collect()
     }
 
-    async fn ask_owners(
+    async fn query_leaders(
         self,
         ids: Option<&[QueueId]>,
-        deadline: Duration,
+        timeout: Duration,
         counts: &mut QueueCounts,
     ) {
-        let questions = {
+        let requests = {
             let table = self.node.metadata().table().read();
-            let owners = self.node.owners(&table);
-            questions(&table, |place| self.node.serving(&owners, place), ids)
+            let assignment = self.node.assignment(&table);
+            requests_by_node(
+                &table,
+                |location| self.node.leader_of(&assignment, location),
+                ids,
+            )
         };
-        let asked = questions.into_iter().map(|(node, wanted)| async move {
+        let pending = requests.into_iter().map(|(node, wanted)| async move {
             if node == self.node.id() {
                 let wanted = wanted.map(|ids| ids.into_iter().map(QueueId).collect());
-                return (node, Some(self.counts_here(wanted).await));
+                return (node, Some(self.local_report(wanted).await));
             }
-            (node, self.counts_there(node, &wanted, deadline).await)
+            (node, self.remote_report(node, &wanted, timeout).await)
         });
-        for (node, told) in join_all(asked).await {
-            counts.add(node, told);
+        for (node, report) in join_all(pending).await {
+            counts.add(node, report);
         }
     }
 
-    async fn counts_there(
+    async fn remote_report(
         self,
         node: NodeId,
         wanted: &Option<Vec<u64>>,
-        deadline: Duration,
-    ) -> Option<Told> {
+        timeout: Duration,
+    ) -> Option<QueueStatsReport> {
         let head = Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(wanted).ok()?);
-        let form = queue_rows::form(self.node.metadata().table().level());
+        let format = queue_rows::format_tag(self.node.metadata().table().level());
         let frame = Frame {
             head,
-            bulk: form.clone(),
+            bulk: format.clone(),
         };
-        let reply = self.node.ask_peer(node, frame, deadline).await?;
+        let reply = self.node.request_peer(node, frame, timeout).await?;
         let led = rkyv::from_bytes::<Vec<u16>, rancor::Error>(&reply.head).ok()?;
-        Some(Told {
-            led: led.into_iter().map(ShardId).collect(),
-            queues: queue_rows::decode(&form, &reply.bulk).ok()?,
+        Some(QueueStatsReport {
+            led_shards: led.into_iter().map(ShardId).collect(),
+            queues: queue_rows::decode(&format, &reply.bulk).ok()?,
         })
     }
 }
 
 /// The question for each node: of named queues each owner is asked for its own, so that nobody
 /// waits for a node that has none of them.
-fn questions(
+fn requests_by_node(
     table: &Table,
-    serving: impl Fn(Place) -> Option<NodeId>,
+    leader_of: impl Fn(QueueLocation) -> Option<NodeId>,
     ids: Option<&[QueueId]>,
 ) -> BTreeMap<NodeId, Option<Vec<u64>>> {
     let Some(ids) = ids else {
@@ -192,21 +200,24 @@ fn questions(
             .map(|n| (n.id, None))
             .collect();
     };
-    let mut questions: BTreeMap<NodeId, Option<Vec<u64>>> = BTreeMap::new();
+    let mut requests: BTreeMap<NodeId, Option<Vec<u64>>> = BTreeMap::new();
     for &id in ids {
-        if let Some(owner) = table.queue_by_id(id).and_then(|queue| serving(queue.place)) {
-            questions
-                .entry(owner)
+        if let Some(leader) = table
+            .queue_by_id(id)
+            .and_then(|queue| leader_of(queue.place))
+        {
+            requests
+                .entry(leader)
                 .or_default()
                 .get_or_insert_default()
                 .push(id.0);
         }
     }
-    questions
+    requests
 }
 
 /// Answers another node's question.
-pub(crate) fn answer(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
+pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
     let ids = match rkyv::from_bytes::<Option<Vec<u64>>, rancor::Error>(&frame.head) {
         Ok(ids) => ids.map(|ids| ids.into_iter().map(QueueId).collect()),
         Err(error) => {
@@ -216,11 +227,11 @@ pub(crate) fn answer(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
     };
     let node = node.clone();
     tokio::spawn(async move {
-        let told = node.operators().counts_here(ids).await;
-        let led: Vec<u16> = told.led.into_iter().map(|shard| shard.0).collect();
+        let report = node.admin().local_report(ids).await;
+        let led: Vec<u16> = report.led_shards.into_iter().map(|shard| shard.0).collect();
         let encoded = (
             rkyv::to_bytes::<rancor::Error>(&led),
-            queue_rows::encode(&frame.bulk, &told.queues),
+            queue_rows::encode(&frame.bulk, &report.queues),
         );
         if let (Ok(head), Ok(bulk)) = encoded {
             reply.send(Frame {
@@ -234,10 +245,10 @@ pub(crate) fn answer(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::directory::owners::Owners;
+    use crate::node::directory::owners::RingAssignment;
     use warren_model::command::{DeclareQueue, NodeUp};
-    use warren_model::{Command, Incarnation, Outcome, SessionId};
-    use warren_routing::Applied;
+    use warren_model::{Command, CommandOutcome, Incarnation, SessionId};
+    use warren_routing::ApplyOutput;
 
     fn up(node: u64) -> Command {
         let text = |what: &str| format!("{what}{node}");
@@ -266,15 +277,15 @@ mod tests {
             server_named: false,
             arguments: vec![],
             session,
-            place: Place::Node(NodeId(node), Incarnation(1)),
+            location: QueueLocation::Node(NodeId(node), Incarnation(1)),
         })
     }
 
     #[test]
-    fn only_owners_are_asked() {
+    fn only_queue_leaders_are_queried() {
         let mut table = Table::new();
         let commands = [
-            Command::FoundCluster {
+            Command::BootstrapCluster {
                 cluster: 1,
                 shards: 1,
             },
@@ -286,11 +297,11 @@ mod tests {
             declare("b", 3),
             declare("c", 3),
         ];
-        let outcomes = table.apply(1, &commands, &mut Applied::default());
+        let outcomes = table.apply(1, &commands, &mut ApplyOutput::default());
         let ids: Vec<QueueId> = outcomes
             .iter()
             .filter_map(|o| {
-                if let Outcome::Queue { id, .. } = o {
+                if let CommandOutcome::Queue { id, .. } = o {
                     Some(*id)
                 } else {
                     None
@@ -300,26 +311,26 @@ mod tests {
         let [a, b, c] = ids[..] else {
             panic!("{outcomes:?}")
         };
-        let owners = Owners::of(&table);
-        let serving = |place| match place {
-            Place::Node(node, incarnation) => owners.of_incarnation(node, incarnation),
-            Place::Shard(_) => None,
+        let assignment = RingAssignment::from_table(&table);
+        let serving = |location| match location {
+            QueueLocation::Node(node, incarnation) => assignment.node_if_up(node, incarnation),
+            QueueLocation::Shard(_) => None,
         };
         let gone = QueueId(u64::MAX);
         assert_eq!(
-            questions(&table, serving, Some(&[a, b, c, gone])),
+            requests_by_node(&table, serving, Some(&[a, b, c, gone])),
             BTreeMap::from([
                 (NodeId(1), Some(vec![a.0])),
                 (NodeId(3), Some(vec![b.0, c.0]))
             ])
         );
         assert_eq!(
-            questions(&table, serving, Some(&[c])),
+            requests_by_node(&table, serving, Some(&[c])),
             BTreeMap::from([(NodeId(3), Some(vec![c.0]))])
         );
-        assert!(questions(&table, serving, Some(&[])).is_empty());
+        assert!(requests_by_node(&table, serving, Some(&[])).is_empty());
         assert_eq!(
-            questions(&table, serving, None),
+            requests_by_node(&table, serving, None),
             [1, 2, 3].map(|n| (NodeId(n), None)).into()
         );
         table.apply(
@@ -328,10 +339,10 @@ mod tests {
                 node: NodeId(3),
                 incarnation: Incarnation(1),
             }],
-            &mut Applied::default(),
+            &mut ApplyOutput::default(),
         );
         assert_eq!(
-            questions(&table, serving, None),
+            requests_by_node(&table, serving, None),
             [1, 2].map(|n| (NodeId(n), None)).into()
         );
     }

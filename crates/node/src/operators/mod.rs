@@ -16,6 +16,6 @@ use std::sync::Arc;
 
 /// A node's answers to operators, of itself and of its cluster.
 #[derive(Clone, Copy)]
-pub struct Operators<'a> {
+pub struct Admin<'a> {
     pub(crate) node: &'a Arc<Node>,
 }

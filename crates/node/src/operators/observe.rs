@@ -1,10 +1,10 @@
 //! Connections, exchanges and processes of all nodes, and this node's answers to inquiries.
 
-use crate::access::audit::{self, Who};
+use crate::access::audit::{self, Actor};
 use crate::node::Node;
 use crate::node::counters::meter::{MessageStats, add_stats};
-use crate::node::inquiry::{Detail, Inquiry, Observed};
-use crate::operators::Operators;
+use crate::node::inquiry::{AdminRequest, ConnectionDetail, NodeResponses};
+use crate::operators::Admin;
 use crate::operators::process::NodeInfo;
 use crate::operators::table_diff;
 use crate::sessions::alarms::watermarks;
@@ -20,37 +20,38 @@ use warren_routing::Table;
 use warren_transport::{Frame, ReplyTo};
 
 /// Connections in one answer.
-const PAGE: usize = 1000;
+const CONNECTIONS_PER_PAGE: usize = 1000;
 /// Exchanges in one answer.
-const EXCHANGES: usize = 10_000;
+const EXCHANGES_PER_PAGE: usize = 10_000;
 /// How long a node's own connections may take to tell how they are.
-pub(crate) const LIVE_DEADLINE: Duration = Duration::from_millis(500);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
-struct Connections {
+struct ConnectionPage {
     items: Vec<ConnectionInfo>,
     /// Ask again after this number.
     more: Option<u64>,
 }
 
 /// Messages of an exchange: virtual host, name, counts.
-type OfExchange = (String, String, MessageStats);
+type ExchangeStatsRow = (String, String, MessageStats);
 
-impl Operators<'_> {
+impl Admin<'_> {
     /// The client connections of all nodes that answer before the deadline.
     pub async fn connections(
         self,
-        detail: Detail,
-        deadline: Duration,
-    ) -> Observed<Vec<ConnectionInfo>> {
-        let until = Instant::now() + deadline;
+        detail: ConnectionDetail,
+        timeout: Duration,
+    ) -> NodeResponses<Vec<ConnectionInfo>> {
+        let until = Instant::now() + timeout;
         self.node
-            .of_all(|node| async move {
+            .request_all(|node| async move {
                 let (mut all, mut after) = (Vec::new(), 0);
                 loop {
-                    let inquiry = Inquiry::Connections { after, detail };
-                    let page: Connections = self.node.ask(node, &inquiry, until).await?;
+                    let request = AdminRequest::Connections { after, detail };
+                    let page: ConnectionPage =
+                        self.node.admin_request(node, &request, until).await?;
                     all.extend(page.items);
                     match page.more {
                         Some(more) if more > after => after = more,
@@ -62,10 +63,14 @@ impl Operators<'_> {
     }
 
     /// The processes of all nodes that answer before the deadline.
-    pub async fn processes(self, deadline: Duration) -> Observed<NodeInfo> {
-        let until = Instant::now() + deadline;
+    pub async fn processes(self, timeout: Duration) -> NodeResponses<NodeInfo> {
+        let until = Instant::now() + timeout;
         self.node
-            .of_all(|node| async move { self.node.ask(node, &Inquiry::Node, until).await })
+            .request_all(|node| async move {
+                self.node
+                    .admin_request(node, &AdminRequest::Node, until)
+                    .await
+            })
             .await
     }
 
@@ -74,19 +79,20 @@ impl Operators<'_> {
     pub async fn exchange_stats(
         self,
         only: Option<(String, String)>,
-        deadline: Duration,
+        timeout: Duration,
     ) -> (BTreeMap<(String, String), MessageStats>, Vec<NodeId>) {
-        let until = Instant::now() + deadline;
+        let until = Instant::now() + timeout;
         let only = &only;
-        let observed = self
+        let responses = self
             .node
-            .of_all(|node| async move {
+            .request_all(|node| async move {
                 let (mut all, mut after) = (Vec::new(), None);
                 loop {
                     let only = only.clone();
-                    let inquiry = Inquiry::Exchanges { after, only };
-                    let page: Vec<OfExchange> = self.node.ask(node, &inquiry, until).await?;
-                    let more = page.last().filter(|_| page.len() == EXCHANGES);
+                    let request = AdminRequest::Exchanges { after, only };
+                    let page: Vec<ExchangeStatsRow> =
+                        self.node.admin_request(node, &request, until).await?;
+                    let more = page.last().filter(|_| page.len() == EXCHANGES_PER_PAGE);
                     after = more.map(|(vhost, name, _)| (vhost.clone(), name.clone()));
                     all.extend(page);
                     if after.is_none() {
@@ -96,27 +102,30 @@ impl Operators<'_> {
             })
             .await;
         let mut sums: BTreeMap<(String, String), MessageStats> = BTreeMap::new();
-        for (vhost, name, stats) in observed.answers.into_iter().flat_map(|(_, all)| all) {
+        for (vhost, name, stats) in responses.responses.into_iter().flat_map(|(_, all)| all) {
             add_stats(sums.entry((vhost, name)).or_default(), &stats);
         }
-        (sums, observed.silent)
+        (sums, responses.unresponsive)
     }
 
     /// Closes a connection of a node for somebody. False if there is none of that number and name (any more); `None` if the node does not answer in time.
     pub async fn close_connection(
         self,
-        who: &Who,
+        actor: &Actor,
         node: NodeId,
         connection: &ConnectionInfo,
         reason: &str,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Option<bool> {
-        let close = Inquiry::Close {
+        let close = AdminRequest::Close {
             number: connection.number,
             name: connection.name.clone(),
             reason: reason.to_owned(),
         };
-        let closed = self.node.ask(node, &close, Instant::now() + deadline).await;
+        let closed = self
+            .node
+            .admin_request(node, &close, Instant::now() + timeout)
+            .await;
         let outcome = match closed {
             Some(true) => "ok",
             Some(false) => "not done",
@@ -125,23 +134,23 @@ impl Operators<'_> {
         let ConnectionInfo {
             name, vhost, user, ..
         } = connection;
-        audit::connection_closed(who, (name, vhost, user), reason, outcome);
+        audit::connection_closed(actor, (name, vhost, user), reason, outcome);
         closed
     }
 
     /// This node's own client connections.
-    pub async fn own_connections(self, detail: Detail) -> Vec<ConnectionInfo> {
+    pub async fn local_connections(self, detail: ConnectionDetail) -> Vec<ConnectionInfo> {
         let registry = self.node.registry();
         registry
-            .describe(0, usize::MAX, detail, LIVE_DEADLINE)
+            .describe(0, usize::MAX, detail, STATUS_TIMEOUT)
             .await
     }
 }
 
 /// Answers another node's inquiry.
-pub(crate) fn answer(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
-    let inquiry = match serde_json::from_slice(&frame.bulk) {
-        Ok(inquiry) => inquiry,
+pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
+    let request = match serde_json::from_slice(&frame.bulk) {
+        Ok(request) => request,
         Err(error) => {
             tracing::warn!(%error, "a peer's inquiry for operators was dropped");
             return;
@@ -149,27 +158,30 @@ pub(crate) fn answer(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
     };
     let node = node.clone();
     tokio::spawn(async move {
-        if let Some(answer) = answer_to(&node, inquiry).await {
-            reply.send(Frame::new(Bytes::new(), answer));
+        if let Some(response) = execute_request(&node, request).await {
+            reply.send(Frame::new(Bytes::new(), response));
         }
     });
 }
 
 /// The answer to an inquiry; none to one that a later release asks.
-pub(crate) async fn answer_to(node: &Arc<Node>, inquiry: serde_json::Value) -> Option<Vec<u8>> {
-    match serde_json::from_value(inquiry).ok()? {
-        Inquiry::Connections { after, detail } => {
+pub(crate) async fn execute_request(
+    node: &Arc<Node>,
+    request: serde_json::Value,
+) -> Option<Vec<u8>> {
+    match serde_json::from_value(request).ok()? {
+        AdminRequest::Connections { after, detail } => {
             let items = node
                 .registry()
-                .describe(after, PAGE, detail, LIVE_DEADLINE)
+                .describe(after, CONNECTIONS_PER_PAGE, detail, STATUS_TIMEOUT)
                 .await;
-            let more = (items.len() == PAGE)
+            let more = (items.len() == CONNECTIONS_PER_PAGE)
                 .then(|| items.last().map(|c| c.number))
                 .flatten();
-            serde_json::to_vec(&Connections { items, more }).ok()
+            serde_json::to_vec(&ConnectionPage { items, more }).ok()
         }
-        Inquiry::Node => serde_json::to_vec(&node.operators().process()).ok(),
-        Inquiry::Exchanges { after, only } => {
+        AdminRequest::Node => serde_json::to_vec(&node.admin().process()).ok(),
+        AdminRequest::Exchanges { after, only } => {
             let traffic = &node.counters().traffic;
             let all = match only {
                 Some((vhost, name)) => {
@@ -180,62 +192,63 @@ pub(crate) async fn answer_to(node: &Arc<Node>, inquiry: serde_json::Value) -> O
                         .into_iter()
                         .collect()
                 }
-                None => traffic.stats_after(after, EXCHANGES),
+                None => traffic.stats_after(after, EXCHANGES_PER_PAGE),
             };
-            serde_json::to_vec::<Vec<OfExchange>>(&all).ok()
+            serde_json::to_vec::<Vec<ExchangeStatsRow>>(&all).ok()
         }
-        Inquiry::Close {
+        AdminRequest::Close {
             number,
             name,
             reason,
         } => {
-            let known = node.registry().get(number).filter(|k| k.info.name == name);
-            if let Some(known) = &known {
+            let entry = node.registry().get(number).filter(|k| k.info.name == name);
+            if let Some(entry) = &entry {
                 tracing::info!(
                     connection = name,
                     reason,
                     "closing a connection for an operator"
                 );
-                known.close(&reason);
-                node.registry().cut_off(|info| info.number == number);
+                entry.close(&reason);
+                node.registry()
+                    .abort_after_grace(|info| info.number == number);
             }
-            serde_json::to_vec(&known.is_some()).ok()
+            serde_json::to_vec(&entry.is_some()).ok()
         }
-        Inquiry::SetWatermarks { new } => {
+        AdminRequest::SetWatermarks { new } => {
             watermarks::set(node, new);
             serde_json::to_vec(&()).ok()
         }
-        Inquiry::Logins => serde_json::to_vec(&node.access.login_counts.told()).ok(),
-        Inquiry::ForgetLogins => {
+        AdminRequest::Logins => serde_json::to_vec(&node.access.login_counts.snapshot()).ok(),
+        AdminRequest::ForgetLogins => {
             tracing::info!("counts of logins begin anew for an operator");
-            node.access.login_counts.forget();
+            node.access.login_counts.reset();
             serde_json::to_vec(&()).ok()
         }
-        Inquiry::Ticket { id, revoke } => {
+        AdminRequest::Ticket { id, revoke } => {
             serde_json::to_vec(&node.access.tickets.stub(&id, revoke)).ok()
         }
-        Inquiry::Reading => serde_json::to_vec(&node.operators().reading().await).ok(),
-        Inquiry::Lags { shard } => {
-            serde_json::to_vec(&node.placement().own_lags(ShardId(shard))).ok()
+        AdminRequest::Reading => serde_json::to_vec(&node.admin().reading().await).ok(),
+        AdminRequest::Lags { shard } => {
+            serde_json::to_vec(&node.placement().local_lags(ShardId(shard))).ok()
         }
-        Inquiry::Vhosts => serde_json::to_vec(&node.operators().own_vhosts().await).ok(),
-        Inquiry::Digest => {
-            let said = table_diff::digest(&node.metadata().table().read());
-            serde_json::to_vec(&said).ok()
+        AdminRequest::Vhosts => serde_json::to_vec(&node.admin().local_vhost_totals().await).ok(),
+        AdminRequest::Digest => {
+            let digest = table_diff::digest(&node.metadata().table().read());
+            serde_json::to_vec(&digest).ok()
         }
-        Inquiry::Sums => {
-            serde_json::to_vec(&node.operators().look_through(table_diff::sums).await?).ok()
+        AdminRequest::Sums => {
+            serde_json::to_vec(&node.admin().scan_table(table_diff::sums).await?).ok()
         }
-        Inquiry::Hashes { buckets } => {
-            let look = move |table: &Table| table_diff::hashes(table, &buckets);
-            serde_json::to_vec(&node.operators().look_through(look).await?).ok()
+        AdminRequest::Hashes { buckets } => {
+            let visit = move |table: &Table| table_diff::hashes(table, &buckets);
+            serde_json::to_vec(&node.admin().scan_table(visit).await?).ok()
         }
-        Inquiry::Describe { hashes } => {
-            let look = move |table: &Table| table_diff::describe(table, &hashes);
-            serde_json::to_vec(&node.operators().look_through(look).await?).ok()
+        AdminRequest::Describe { hashes } => {
+            let visit = move |table: &Table| table_diff::describe(table, &hashes);
+            serde_json::to_vec(&node.admin().scan_table(visit).await?).ok()
         }
-        Inquiry::Without { node: gone } => {
-            serde_json::to_vec(&node.placement().spares(NodeId(gone))).ok()
+        AdminRequest::Without { node: gone } => {
+            serde_json::to_vec(&node.placement().local_quorum_report(NodeId(gone))).ok()
         }
     }
 }
@@ -245,16 +258,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_of_a_neighbouring_release_are_read_as_far_as_they_are_known() {
-        let inquiry = |text: &str| serde_json::from_str::<Inquiry>(text);
+    fn unknown_fields_are_ignored_and_unknown_requests_rejected() {
+        let request = |text: &str| serde_json::from_str::<AdminRequest>(text);
         assert!(matches!(
-            inquiry(r#"{"ask": "connections", "after": 3, "colour": "red"}"#),
-            Ok(Inquiry::Connections {
+            request(r#"{"ask": "connections", "after": 3, "colour": "red"}"#),
+            Ok(AdminRequest::Connections {
                 after: 3,
-                detail: Detail::Connections
+                detail: ConnectionDetail::Connections
             })
         ));
-        assert!(inquiry(r#"{"ask": "weather"}"#).is_err());
+        assert!(request(r#"{"ask": "weather"}"#).is_err());
         let info: NodeInfo = serde_json::from_str(r#"{"alarm": true, "moon": 1}"#).unwrap();
         assert!(info.alarm && info.stats.is_empty());
     }

@@ -1,9 +1,9 @@
 //! A node's process and its links, as operators see them.
 
-use crate::config::Files;
+use crate::config::ProcessFiles;
 use crate::node::counters::meter::MessageStats;
-use crate::operators::Operators;
-use crate::sessions::alarms::FreeDisk;
+use crate::operators::Admin;
+use crate::sessions::alarms::FreeDiskProbe;
 use crate::shards::moves::ReplicaMove;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -71,7 +71,7 @@ pub struct NodeInfo {
     /// Its links to other nodes.
     pub links: Vec<LinkTraffic>,
     /// The files that it reads and writes.
-    pub files: Files,
+    pub files: ProcessFiles,
 }
 
 /// The traffic of a node's link to another one.
@@ -107,7 +107,7 @@ pub struct LinkStatus {
     pub classes: Vec<ClassTraffic>,
 }
 
-impl Operators<'_> {
+impl Admin<'_> {
     /// The links to other nodes.
     pub fn links(self) -> Vec<LinkStatus> {
         let links = self
@@ -134,25 +134,25 @@ impl Operators<'_> {
             .node
             .transport()
             .map_or_else(Vec::new, Transport::links);
-        let told = links.into_iter().map(|link| LinkTraffic {
+        let traffic = links.into_iter().map(|link| LinkTraffic {
             peer: link.hello.name,
             received_bytes: link.received_bytes,
             sent_bytes: link.sent_bytes,
         });
-        told.collect()
+        traffic.collect()
     }
 
     /// This node's own process.
     pub fn process(self) -> NodeInfo {
         let (received_bytes, sent_bytes) = self.node.registry().traffic();
-        let unopened = *self.node.placer.unopened.lock();
+        let unopened = *self.node.placer_inbox.unopened.lock();
         NodeInfo {
             uptime_ms: u64::try_from(self.node.started().elapsed().as_millis()).unwrap_or(u64::MAX),
             os_pid: std::process::id(),
             processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
             memory_used: memory_used().unwrap_or(0),
             fd_used: std::fs::read_dir("/proc/self/fd").map_or(0, |all| all.count() as u64),
-            fd_total: limit("Max open files").unwrap_or(0),
+            fd_total: resource_limit("Max open files").unwrap_or(0),
             alarm: self.node.alarms().low().memory,
             low_on_disk: self.node.alarms().low().disk,
             queued_bytes: self.node.alarms().queued_bytes(),
@@ -166,18 +166,18 @@ impl Operators<'_> {
             serves: self.node.metadata().may_route() && !self.node.is_stopping(),
             storage_failure: self.node.storage_failure().map(|error| error.to_string()),
             replicas: unopened.map(|more| (self.node.shards().shards().len() + more) as u64),
-            shards_led: self.node.leaders().of(self.node.id()).len() as u64,
+            shards_led: self.node.leaders().led_by(self.node.id()).len() as u64,
             replica_moves: self.node.placement().replica_moves(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             threads: threads().unwrap_or(0),
-            threads_total: limit("Max processes").or_else(threads_of_machine),
-            run_queue: self.node.waiting_tasks() as u64,
+            threads_total: resource_limit("Max processes").or_else(host_thread_limit),
+            run_queue: self.node.run_queue_depth() as u64,
             disk_free: self
                 .node
                 .config()
                 .free_disk
                 .as_ref()
-                .and_then(FreeDisk::ask),
+                .and_then(FreeDiskProbe::free_bytes),
             disk_free_limit: self.node.watermarks.disk_free_limit(),
             links: self.link_traffic(),
             files: self.node.config().files.clone(),
@@ -201,15 +201,17 @@ fn threads() -> Option<u64> {
 }
 
 /// Threads that all processes of this machine may have.
-fn threads_of_machine() -> Option<u64> {
+fn host_thread_limit() -> Option<u64> {
     let most = std::fs::read_to_string("/proc/sys/kernel/threads-max").ok()?;
     most.trim().parse().ok()
 }
 
 /// This process's limit on a resource; none if it is unlimited.
-fn limit(of: &str) -> Option<u64> {
+fn resource_limit(resource: &str) -> Option<u64> {
     let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
-    let line = limits.lines().find_map(|line| line.strip_prefix(of))?;
+    let line = limits
+        .lines()
+        .find_map(|line| line.strip_prefix(resource))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
@@ -218,11 +220,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_process_is_read_from_the_system() {
+    fn process_usage_is_read_from_procfs() {
         assert!(memory_used().unwrap() > 1 << 20);
-        assert!(limit("Max open files").unwrap() >= 64);
+        assert!(resource_limit("Max open files").unwrap() >= 64);
         assert!(threads().unwrap() >= 1);
-        assert!(threads_of_machine().unwrap() > 1);
-        assert_eq!(limit("Max moons"), None);
+        assert!(host_thread_limit().unwrap() > 1);
+        assert_eq!(resource_limit("Max moons"), None);
     }
 }

@@ -4,40 +4,43 @@
 //! A message that is moved is first given to its target, and removed once that has it: after a
 //! failure it may be in both queues, never in none.
 
-use crate::access::audit::Who;
+use crate::access::audit::Actor;
 use crate::access::permissions::{Access, Permissions};
-use crate::node::COMMAND_DEADLINE;
+use crate::node::COMMAND_TIMEOUT;
 use crate::node::Node;
-use crate::sessions::connection::Inbox;
-use crate::sessions::publisher::courier::{Courier, Fate, Parcel};
-use crate::wire::{Answer, Ask, Cursor, Found, Operation, Question, Shelf, ToOwner, ToSession};
+use crate::sessions::connection::InboxMessage;
+use crate::sessions::publisher::courier::{InternalMessage, InternalPublisher, PublishResult};
+use crate::wire::{
+    BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueRequest, QueueRequestKind,
+    QueueResponse, ToQueueLeader, ToSession,
+};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use warren_model::{Level, QueueRef, Refusal, SessionId};
+use warren_model::{FeatureLevel, QueueRef, Refusal, SessionId};
 
 /// Between tries to find a queue's leader.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Why an operation was not done, or is not known to be.
 #[derive(Debug, thiserror::Error)]
-pub enum ShelfError {
+pub enum QueueOperationError {
     /// The cluster is being upgraded.
     #[error("this takes a newer release on all nodes")]
-    Level,
+    Unsupported,
     /// The queue is gone.
     #[error("the queue was deleted meanwhile")]
     Deleted,
     /// Its leader has not answered.
     #[error("the queue's owner did not answer in time; look whether it was done")]
-    Unanswered,
+    TimedOut,
     /// A target has not taken a message.
     #[error(
         "a target queue is full or out of reach; the messages that it did not take stay where they were"
     )]
-    NotTaken,
+    TargetRefused,
 }
 
 /// The queue of this name, for a user who may read from it, or configure it.
@@ -46,7 +49,7 @@ pub enum ShelfError {
 /// 403 without that permission, 404 without the queue, 405 if it belongs to a connection.
 pub fn find(
     node: &Node,
-    who: &Who,
+    actor: &Actor,
     vhost: &str,
     name: &str,
     configures: bool,
@@ -57,28 +60,32 @@ pub fn find(
     } else {
         Access::Read
     };
-    Permissions::default().check(&table, &who.user, vhost, access, "queue", name)?;
+    Permissions::default().check(&table, &actor.user, vhost, access, "queue", name)?;
     let view = table.check_passive_queue(vhost, name, node.own_session())?;
     Ok(QueueRef {
         id: view.id,
-        place: view.place,
+        location: view.place,
     })
 }
 
 /// Deliveries from a queue wait from now on, or go on.
 ///
 /// # Errors
-/// See [`ShelfError`].
-pub async fn pause(node: &Arc<Node>, queue: QueueRef, paused: bool) -> Result<(), ShelfError> {
-    operate(node, queue, Operation::Pause(paused))
+/// See [`QueueOperationError`].
+pub async fn pause(
+    node: &Arc<Node>,
+    queue: QueueRef,
+    paused: bool,
+) -> Result<(), QueueOperationError> {
+    execute(node, queue, QueueOperation::Pause(paused))
         .await
         .map(drop)
 }
 
-/// The place that a [`Walk`] has come to, from which a later request can go on.
+/// The place that a [`QueueBrowser`] has come to, from which a later request can go on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bookmark {
-    behind: Option<Cursor>,
+    after: Option<BrowseCursor>,
     /// Messages from this position on came later.
     end: Option<u64>,
 }
@@ -86,46 +93,46 @@ pub struct Bookmark {
 impl Bookmark {
     /// Before the first message.
     pub const START: Self = Self {
-        behind: None,
+        after: None,
         end: None,
     };
 
-    /// Reads the form that [`Bookmark::text`] writes.
+    /// Reads the form that [`Bookmark::encode`] writes.
     pub fn parse(text: &str) -> Option<Self> {
         let mut numbers = text.splitn(4, '_');
-        let behind = Cursor {
+        let after = BrowseCursor {
             rank: numbers.next()?.parse().ok()?,
             due_ms: numbers.next()?.parse().ok()?,
             position: numbers.next()?.parse().ok()?,
         };
         Some(Self {
-            behind: Some(behind),
+            after: Some(after),
             end: Some(numbers.next()?.parse().ok()?),
         })
     }
 
     /// The form for a URL. None at the start.
-    pub fn text(&self) -> Option<String> {
-        let (at, end) = self.behind.zip(self.end)?;
+    pub fn encode(&self) -> Option<String> {
+        let (at, end) = self.after.zip(self.end)?;
         Some(format!("{}_{}_{}_{end}", at.rank, at.due_ms, at.position))
     }
 }
 
 /// A walk along the messages that were on a shelf as it began, in their order.
-pub struct Walk {
+pub struct QueueBrowser {
     node: Arc<Node>,
     queue: QueueRef,
-    shelf: Shelf,
+    set: MessageSet,
     at: Bookmark,
 }
 
-impl Walk {
+impl QueueBrowser {
     /// A walk that goes on from a bookmark.
-    pub fn new(node: &Arc<Node>, queue: QueueRef, shelf: Shelf, at: Bookmark) -> Self {
+    pub fn new(node: &Arc<Node>, queue: QueueRef, set: MessageSet, at: Bookmark) -> Self {
         Self {
             node: node.clone(),
             queue,
-            shelf,
+            set,
             at,
         }
     }
@@ -138,30 +145,32 @@ impl Walk {
     /// Copies of the next messages, `count` at most. None are left if it is empty.
     ///
     /// # Errors
-    /// See [`ShelfError`].
-    pub async fn next(&mut self, count: u32) -> Result<Vec<Found>, ShelfError> {
-        let Bookmark { behind, end } = self.at;
-        let look = Operation::Look {
-            shelf: self.shelf,
-            behind,
+    /// See [`QueueOperationError`].
+    pub async fn next(&mut self, count: u32) -> Result<Vec<BrowsedMessage>, QueueOperationError> {
+        let Bookmark { after, end } = self.at;
+        let operation = QueueOperation::Browse {
+            set: self.set,
+            after,
             before: end.unwrap_or(u64::MAX),
             count,
         };
-        let Answer::Found { messages, next } = operate(&self.node, self.queue, look).await? else {
-            return Err(ShelfError::Unanswered);
+        let QueueResponse::Browsed { messages, next } =
+            execute(&self.node, self.queue, operation).await?
+        else {
+            return Err(QueueOperationError::TimedOut);
         };
         self.at.end.get_or_insert(next);
-        self.at.behind = messages.last().map(|found| found.cursor).or(behind);
+        self.at.after = messages.last().map(|found| found.cursor).or(after);
         Ok(messages)
     }
 
     /// Deletes messages that are still on the shelf, and says how many that were.
     ///
     /// # Errors
-    /// See [`ShelfError`].
-    pub async fn remove(&self, positions: Vec<u64>) -> Result<u64, ShelfError> {
-        self.counted(Operation::Remove {
-            shelf: self.shelf,
+    /// See [`QueueOperationError`].
+    pub async fn remove(&self, positions: Vec<u64>) -> Result<u64, QueueOperationError> {
+        self.execute_counted(QueueOperation::Remove {
+            set: self.set,
             positions,
         })
         .await
@@ -170,26 +179,28 @@ impl Walk {
     /// Makes parked messages ready, and says how many that were.
     ///
     /// # Errors
-    /// See [`ShelfError`].
-    pub async fn unpark(&self, positions: Vec<u64>) -> Result<u64, ShelfError> {
-        self.counted(Operation::Unpark { positions }).await
+    /// See [`QueueOperationError`].
+    pub async fn unpark(&self, positions: Vec<u64>) -> Result<u64, QueueOperationError> {
+        self.execute_counted(QueueOperation::Unpark { positions })
+            .await
     }
 
     /// Moves messages, each given by position, record and target. Adds those that their targets
     /// have taken to `moved`, also if others are not.
     ///
     /// # Errors
-    /// See [`ShelfError`].
-    pub async fn carry(
+    /// See [`QueueOperationError`].
+    pub async fn move_messages(
         &self,
         messages: Vec<(u64, Bytes, QueueRef)>,
         moved: &mut u64,
-    ) -> Result<(), ShelfError> {
-        let (report, mut fates) = mpsc::unbounded_channel();
-        let courier = Courier::start(self.node.clone(), move |fates| drop(report.send(fates)));
+    ) -> Result<(), QueueOperationError> {
+        let (report, mut results) = mpsc::unbounded_channel();
+        let publisher =
+            InternalPublisher::start(self.node.clone(), move |results| drop(report.send(results)));
         let count = messages.len();
         for (tag, record, target) in messages {
-            courier.send(Parcel {
+            publisher.send(InternalMessage {
                 tag,
                 record,
                 to: target,
@@ -197,77 +208,88 @@ impl Walk {
         }
         let mut all = Vec::new();
         while all.len() < count {
-            all.extend(fates.recv().await.ok_or(ShelfError::Unanswered)?);
+            all.extend(results.recv().await.ok_or(QueueOperationError::TimedOut)?);
         }
-        let taken = all.into_iter().filter(|(_, fate)| *fate == Fate::Taken);
+        let taken = all
+            .into_iter()
+            .filter(|(_, result)| *result == PublishResult::Accepted);
         let taken: Vec<u64> = taken.map(|(position, _)| position).collect();
-        let is_whole = taken.len() == count;
+        let all_accepted = taken.len() == count;
         *moved += taken.len() as u64;
         self.remove(taken).await?;
-        is_whole.then_some(()).ok_or(ShelfError::NotTaken)
+        all_accepted
+            .then_some(())
+            .ok_or(QueueOperationError::TargetRefused)
     }
 
-    async fn counted(&self, operation: Operation) -> Result<u64, ShelfError> {
-        let Answer::Counted(count) = operate(&self.node, self.queue, operation).await? else {
-            return Err(ShelfError::Unanswered);
+    async fn execute_counted(&self, operation: QueueOperation) -> Result<u64, QueueOperationError> {
+        let QueueResponse::MessageCount(count) = execute(&self.node, self.queue, operation).await?
+        else {
+            return Err(QueueOperationError::TimedOut);
         };
         Ok(count)
     }
 }
 
 /// Every operation may be done twice, so it is asked again whenever its answer may be lost.
-async fn operate(
+async fn execute(
     node: &Arc<Node>,
     queue: QueueRef,
-    operation: Operation,
-) -> Result<Answer, ShelfError> {
-    if node.metadata().table().level() < Level::QUEUE_RULES {
-        return Err(ShelfError::Level);
+    operation: QueueOperation,
+) -> Result<QueueResponse, QueueOperationError> {
+    if node.metadata().table().level() < FeatureLevel::QUEUE_SETTINGS {
+        return Err(QueueOperationError::Unsupported);
     }
-    let answered = async {
+    let attempts = async {
         loop {
-            match ask_once(node, queue, &operation).await {
-                Some(Answer::Refused { .. }) => return Err(ShelfError::Deleted),
-                Some(Answer::NotHere) | None => sleep(RETRY_PAUSE).await,
-                Some(answer) => return Ok(answer),
+            match execute_once(node, queue, &operation).await {
+                Some(QueueResponse::Refused { .. }) => return Err(QueueOperationError::Deleted),
+                Some(QueueResponse::NotLeader) | None => sleep(RETRY_DELAY).await,
+                Some(response) => return Ok(response),
             }
         }
     };
-    timeout(COMMAND_DEADLINE, answered)
+    timeout(COMMAND_TIMEOUT, attempts)
         .await
-        .unwrap_or(Err(ShelfError::Unanswered))
+        .unwrap_or(Err(QueueOperationError::TimedOut))
 }
 
 /// A session for one question.
-struct Asking<'a>(&'a Node, SessionId);
+struct RequestSession<'a>(&'a Node, SessionId);
 
-impl Drop for Asking<'_> {
+impl Drop for RequestSession<'_> {
     fn drop(&mut self) {
-        self.0.forget_session(self.1);
+        self.0.unregister_session(self.1);
     }
 }
 
-async fn ask_once(node: &Node, queue: QueueRef, operation: &Operation) -> Option<Answer> {
+async fn execute_once(
+    node: &Node,
+    queue: QueueRef,
+    operation: &QueueOperation,
+) -> Option<QueueResponse> {
     let (sender, mut inbox) = mpsc::unbounded_channel();
-    let asking = Asking(node, node.register_session(sender));
-    let owner = node.owner_of(queue)?;
-    let ask = Ask::Operate(Box::new(operation.clone()));
-    let question = Question {
-        session: asking.1,
+    let session = RequestSession(node, node.register_session(sender));
+    let leader = node.worker_for_queue(queue)?;
+    let kind = QueueRequestKind::Admin(Box::new(operation.clone()));
+    let request = QueueRequest {
+        session: session.1,
         id: 0,
         queue: queue.id,
-        ask,
+        kind,
     };
-    node.send_to_lane(owner, ToOwner::Ask(question)).ok()?;
+    node.send_to_worker(leader, ToQueueLeader::Request(request))
+        .ok()?;
     loop {
         let message = inbox.recv().await?;
-        if let Inbox::Owner(ToSession::Answer { answer, .. }) = message {
-            return Some(answer);
+        if let InboxMessage::Queue(ToSession::Response { response, .. }) = message {
+            return Some(response);
         }
-        let is_led_anew = |shard| queue.place == warren_model::command::Place::Shard(shard);
-        if matches!(&message, Inbox::Leader(token) if is_led_anew(token.shard))
-            || matches!(message, Inbox::NodeLost(lost) if lost == owner.node)
-            || matches!(message, Inbox::Close(_))
+        let is_queue_shard =
+            |shard| queue.location == warren_model::command::QueueLocation::Shard(shard);
+        if matches!(&message, InboxMessage::LeaderAnnounced(token) if is_queue_shard(token.shard))
+            || matches!(message, InboxMessage::NodeLost(lost) if lost == leader.node)
+            || matches!(message, InboxMessage::Close(_))
         {
             return None;
         }

@@ -6,8 +6,8 @@
 //! Cost: equal tables cost nothing. Each of the three questions about unequal ones is a pass over the table under its lock, off the threads that serve.
 //! Bounds: answers have at most [`HASHES_MAX`] hashes, and at most [`DIFFERENCES_MAX`] differences are described.
 
-use crate::node::inquiry::Inquiry;
-use crate::operators::Operators;
+use crate::node::inquiry::AdminRequest;
+use crate::operators::Admin;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,10 +24,10 @@ const HASHES_MAX: u64 = 20_000;
 /// Differences that are described.
 const DIFFERENCES_MAX: usize = 1000;
 /// How long nodes are asked for digests at one index.
-const AGREE_DEADLINE: Duration = Duration::from_millis(1500);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+const SAME_INDEX_TIMEOUT: Duration = Duration::from_millis(1500);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long an inquiry about unequal tables may take in all: a large table takes a second a pass.
-const PASSES_DEADLINE: Duration = Duration::from_secs(8);
+const DIFF_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A table's digest and the index that it belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub struct TableDigest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// The record's content.
-    pub record: Described,
+    pub record: DiffRecord,
     /// Nodes that have it.
     pub present_on: Vec<NodeId>,
     /// Nodes that do not, or have it otherwise.
@@ -55,7 +55,7 @@ pub struct Difference {
 /// A record in words.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Described {
+pub struct DiffRecord {
     /// Of its key and its value.
     pub hash: u64,
     /// The kind of object that it defines.
@@ -82,7 +82,7 @@ pub struct TableDiff {
 /// Sums and counts of a table's parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Sums {
+pub(crate) struct BucketSums {
     index: u64,
     sums: Vec<(u64, u64)>,
 }
@@ -90,7 +90,7 @@ pub(crate) struct Sums {
 /// Hashes of the records of some parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Hashes {
+pub(crate) struct BucketHashes {
     index: u64,
     hashes: BTreeSet<u64>,
 }
@@ -105,23 +105,23 @@ impl Indexed for TableDigest {
     }
 }
 
-impl Indexed for Sums {
+impl Indexed for BucketSums {
     fn index(&self) -> u64 {
         self.index
     }
 }
 
-impl Indexed for Hashes {
+impl Indexed for BucketHashes {
     fn index(&self) -> u64 {
         self.index
     }
 }
 
-type Answers<T> = BTreeMap<NodeId, T>;
+type ByNode<T> = BTreeMap<NodeId, T>;
 
-impl Operators<'_> {
+impl Admin<'_> {
     /// Compares the tables of all nodes. Nodes that are silent for the deadline are named as such.
-    pub async fn table_diff(self, deadline: Duration) -> TableDiff {
+    pub async fn table_diff(self, timeout: Duration) -> TableDiff {
         let started = Instant::now();
         let mut diff = TableDiff {
             nodes: BTreeMap::new(),
@@ -129,27 +129,32 @@ impl Operators<'_> {
             differences: Vec::new(),
             more: false,
         };
-        let everybody: Vec<NodeId> = {
+        let all_nodes: Vec<NodeId> = {
             let table = self.node.metadata().table().read();
-            table.nodes().map(|known| known.id).collect()
+            table.nodes().map(|record| record.id).collect()
         };
-        diff.nodes.extend(everybody.iter().map(|id| (*id, None)));
-        let inquiry = Inquiry::Digest;
-        let mut digests: Answers<TableDigest> = self
-            .of_nodes(&everybody, &inquiry, started + deadline)
+        diff.nodes.extend(all_nodes.iter().map(|id| (*id, None)));
+        let request = AdminRequest::Digest;
+        let mut digests: ByNode<TableDigest> = self
+            .request_nodes(&all_nodes, &request, started + timeout)
             .await;
-        while !at_one_index(&digests) && started.elapsed() < AGREE_DEADLINE {
-            tokio::time::sleep(ASK_AGAIN_AFTER).await;
-            let answered: Vec<NodeId> = digests.keys().copied().collect();
-            let again = self.of_nodes(&answered, &inquiry, started + deadline).await;
+        while !have_same_index(&digests) && started.elapsed() < SAME_INDEX_TIMEOUT {
+            tokio::time::sleep(RETRY_DELAY).await;
+            let responders: Vec<NodeId> = digests.keys().copied().collect();
+            let again = self
+                .request_nodes(&responders, &request, started + timeout)
+                .await;
             digests.extend(again);
         }
-        let silent = digests.len() < everybody.len();
-        let compared = at_one_index(&digests).then(|| are_equal(&digests));
-        diff.nodes
-            .extend(digests.iter().map(|(id, said)| (*id, Some(said.clone()))));
+        let any_unresponsive = digests.len() < all_nodes.len();
+        let compared = have_same_index(&digests).then(|| are_equal(&digests));
+        diff.nodes.extend(
+            digests
+                .iter()
+                .map(|(id, reported)| (*id, Some(reported.clone()))),
+        );
         match compared {
-            Some(true) => diff.equal = (!silent).then_some(true),
+            Some(true) => diff.equal = (!any_unresponsive).then_some(true),
             Some(false) => {
                 diff.equal = Some(false);
                 let nodes: Vec<NodeId> = digests.into_keys().collect();
@@ -162,16 +167,17 @@ impl Operators<'_> {
 
     /// The differences between these nodes' tables, and whether there may be more.
     async fn differences(self, nodes: &[NodeId]) -> (Vec<Difference>, bool) {
-        let until = Instant::now() + PASSES_DEADLINE;
+        let until = Instant::now() + DIFF_TIMEOUT;
         loop {
-            let sums: Answers<Sums> = self.of_nodes(nodes, &Inquiry::Sums, until).await;
-            let (buckets, more) = differing_parts(&sums);
-            let inquiry = Inquiry::Hashes { buckets };
-            let hashes: Answers<Hashes> = self.of_nodes(nodes, &inquiry, until).await;
+            let sums: ByNode<BucketSums> =
+                self.request_nodes(nodes, &AdminRequest::Sums, until).await;
+            let (buckets, more) = differing_buckets(&sums);
+            let request = AdminRequest::Hashes { buckets };
+            let hashes: ByNode<BucketHashes> = self.request_nodes(nodes, &request, until).await;
             let complete = sums.len() == nodes.len() && hashes.len() == nodes.len();
             let before = sums.values().map(Indexed::index).next();
             let after = hashes.values().map(Indexed::index).next();
-            if complete && at_one_index(&sums) && at_one_index(&hashes) && before == after {
+            if complete && have_same_index(&sums) && have_same_index(&hashes) && before == after {
                 let found = holders(&hashes);
                 let more = more || found.len() > DIFFERENCES_MAX;
                 return self.describe(nodes, found, until, more).await;
@@ -179,7 +185,7 @@ impl Operators<'_> {
             if !complete || Instant::now() >= until {
                 return (Vec::new(), true);
             }
-            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -191,16 +197,22 @@ impl Operators<'_> {
         mut more: bool,
     ) -> (Vec<Difference>, bool) {
         let found: BTreeMap<_, _> = found.into_iter().take(DIFFERENCES_MAX).collect();
-        let mut described: BTreeMap<u64, Described> = BTreeMap::new();
+        let mut described: BTreeMap<u64, DiffRecord> = BTreeMap::new();
         for node in nodes {
             let of_node = found.iter().filter(|(_, on)| on.first() == Some(node));
             let hashes: BTreeSet<u64> = of_node.map(|(hash, _)| *hash).collect();
             if hashes.is_empty() {
                 continue;
             }
-            let inquiry = Inquiry::Describe { hashes };
-            let answer: Option<Vec<Described>> = self.node.ask(*node, &inquiry, until).await;
-            described.extend(answer.unwrap_or_default().into_iter().map(|d| (d.hash, d)));
+            let request = AdminRequest::Describe { hashes };
+            let response: Option<Vec<DiffRecord>> =
+                self.node.admin_request(*node, &request, until).await;
+            described.extend(
+                response
+                    .unwrap_or_default()
+                    .into_iter()
+                    .map(|d| (d.hash, d)),
+            );
         }
         let mut differences = Vec::new();
         for (hash, present_on) in found {
@@ -224,30 +236,30 @@ impl Operators<'_> {
         (differences, more)
     }
 
-    async fn of_nodes<T: DeserializeOwned>(
+    async fn request_nodes<T: DeserializeOwned>(
         self,
         nodes: &[NodeId],
-        inquiry: &Inquiry,
+        request: &AdminRequest,
         until: Instant,
-    ) -> Answers<T> {
-        let asked = nodes
+    ) -> ByNode<T> {
+        let pending = nodes
             .iter()
-            .map(|node| self.node.ask(*node, inquiry, until));
-        let answers = futures::future::join_all(asked).await;
-        let all = nodes.iter().copied().zip(answers);
-        all.filter_map(|(node, answer)| Some((node, answer?)))
+            .map(|node| self.node.admin_request(*node, request, until));
+        let responses = futures::future::join_all(pending).await;
+        let all = nodes.iter().copied().zip(responses);
+        all.filter_map(|(node, response)| Some((node, response?)))
             .collect()
     }
 
     /// Looks through the table where that holds up nobody.
-    pub(crate) async fn look_through<T: Send + 'static>(
+    pub(crate) async fn scan_table<T: Send + 'static>(
         self,
-        look: impl FnOnce(&Table) -> T + Send + 'static,
+        scan: impl FnOnce(&Table) -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
         let node = self.node.clone();
-        self.node.in_background(move || {
-            let found = look(&node.metadata().table().read());
+        self.node.spawn_blocking(move || {
+            let found = scan(&node.metadata().table().read());
             // The requester may have gone.
             drop(sender.send(found));
         });
@@ -255,14 +267,14 @@ impl Operators<'_> {
     }
 }
 
-fn at_one_index<T: Indexed>(answers: &Answers<T>) -> bool {
-    let mut all = answers.values().map(Indexed::index);
+fn have_same_index<T: Indexed>(responses: &ByNode<T>) -> bool {
+    let mut all = responses.values().map(Indexed::index);
     let first = all.next();
     all.all(|index| Some(index) == first)
 }
 
-fn are_equal(digests: &Answers<TableDigest>) -> bool {
-    let mut all = digests.values().map(|said| &said.digest);
+fn are_equal(digests: &ByNode<TableDigest>) -> bool {
+    let mut all = digests.values().map(|reported| &reported.digest);
     let first = all.next();
     all.all(|digest| Some(digest) == first)
 }
@@ -286,56 +298,58 @@ fn hash(key: &[u8], value: &[u8]) -> u64 {
     u64::from_le_bytes(first)
 }
 
-fn part(hash: u64) -> u16 {
+fn bucket_of(hash: u64) -> u16 {
     (hash % BUCKETS as u64) as u16
 }
 
-pub(crate) fn sums(table: &Table) -> Sums {
+pub(crate) fn sums(table: &Table) -> BucketSums {
     let mut sums = vec![(0u64, 0u64); BUCKETS];
     for (key, value) in table.records() {
         let hash = hash(&key, &value);
-        let (sum, count) = &mut sums[usize::from(part(hash))];
+        let (sum, count) = &mut sums[usize::from(bucket_of(hash))];
         *sum = sum.wrapping_add(hash);
         *count += 1;
     }
     let index = table.index();
-    Sums { index, sums }
+    BucketSums { index, sums }
 }
 
 /// The parts in which not all are equal, as many as an answer takes, and whether there are more.
-fn differing_parts(all: &Answers<Sums>) -> (BTreeSet<u16>, bool) {
-    let (mut parts, mut records) = (BTreeSet::new(), 0);
-    for part in 0..BUCKETS {
-        let mut of_nodes = all.values().map(|said| said.sums.get(part));
+fn differing_buckets(all: &ByNode<BucketSums>) -> (BTreeSet<u16>, bool) {
+    let (mut buckets, mut records) = (BTreeSet::new(), 0);
+    for bucket in 0..BUCKETS {
+        let mut of_nodes = all.values().map(|reported| reported.sums.get(bucket));
         let first = of_nodes.next();
         if of_nodes.all(|sum| Some(sum) == first) {
             continue;
         }
         let counts = all
             .values()
-            .filter_map(|said| said.sums.get(part).map(|(_, count)| *count));
+            .filter_map(|reported| reported.sums.get(bucket).map(|(_, count)| *count));
         records += counts.max().unwrap_or(0);
-        if records > HASHES_MAX && !parts.is_empty() {
-            return (parts, true);
+        if records > HASHES_MAX && !buckets.is_empty() {
+            return (buckets, true);
         }
-        parts.insert(part as u16);
+        buckets.insert(bucket as u16);
     }
-    (parts, false)
+    (buckets, false)
 }
 
-pub(crate) fn hashes(table: &Table, buckets: &BTreeSet<u16>) -> Hashes {
+pub(crate) fn hashes(table: &Table, buckets: &BTreeSet<u16>) -> BucketHashes {
     let all = table.records().map(|(key, value)| hash(&key, &value));
-    Hashes {
+    BucketHashes {
         index: table.index(),
-        hashes: all.filter(|hash| buckets.contains(&part(*hash))).collect(),
+        hashes: all
+            .filter(|hash| buckets.contains(&bucket_of(*hash)))
+            .collect(),
     }
 }
 
 /// The nodes that have each of the records that not all have.
-fn holders(all: &Answers<Hashes>) -> BTreeMap<u64, Vec<NodeId>> {
+fn holders(all: &ByNode<BucketHashes>) -> BTreeMap<u64, Vec<NodeId>> {
     let mut on: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
-    for (node, said) in all {
-        for hash in &said.hashes {
+    for (node, reported) in all {
+        for hash in &reported.hashes {
             on.entry(*hash).or_default().push(*node);
         }
     }
@@ -343,23 +357,23 @@ fn holders(all: &Answers<Hashes>) -> BTreeMap<u64, Vec<NodeId>> {
     on
 }
 
-pub(crate) fn describe(table: &Table, hashes: &BTreeSet<u64>) -> Vec<Described> {
+pub(crate) fn describe(table: &Table, hashes: &BTreeSet<u64>) -> Vec<DiffRecord> {
     let chosen = table.records().filter_map(|(key, value)| {
         let hash = hash(&key, &value);
         hashes.contains(&hash).then_some((hash, key, value))
     });
     let described = chosen.map(|(hash, key, value)| match describe_record(&key, &value) {
-        Ok(said) => Described {
+        Ok(reported) => DiffRecord {
             hash,
-            kind: said.kind.to_owned(),
-            fields: said
+            kind: reported.kind.to_owned(),
+            fields: reported
                 .fields
                 .into_iter()
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect(),
-            arguments: said.arguments,
+            arguments: reported.arguments,
         },
-        Err(error) => Described {
+        Err(error) => DiffRecord {
             hash,
             kind: "damaged".to_owned(),
             fields: BTreeMap::from([("error".to_owned(), error.to_string())]),
@@ -373,11 +387,11 @@ pub(crate) fn describe(table: &Table, hashes: &BTreeSet<u64>) -> Vec<Described> 
 mod tests {
     use super::*;
     use warren_model::Command;
-    use warren_routing::Applied;
+    use warren_routing::ApplyOutput;
 
     fn table(vhosts: &[String]) -> Table {
         let mut table = Table::new();
-        let found = Command::FoundCluster {
+        let found = Command::BootstrapCluster {
             cluster: 1,
             shards: 1,
         };
@@ -385,23 +399,25 @@ mod tests {
             .iter()
             .map(|name| Command::PutVhost { name: name.clone() });
         let commands: Vec<Command> = std::iter::once(found).chain(put).collect();
-        table.apply(1, &commands, &mut Applied::default());
+        table.apply(1, &commands, &mut ApplyOutput::default());
         table
     }
 
-    fn of<T>(tables: &[Table], ask: impl Fn(&Table) -> T) -> Answers<T> {
-        (1..).map(NodeId).zip(tables.iter().map(ask)).collect()
+    fn per_node<T>(tables: &[Table], query: impl Fn(&Table) -> T) -> ByNode<T> {
+        (1..).map(NodeId).zip(tables.iter().map(query)).collect()
     }
 
     #[test]
-    fn tables_that_differ_in_one_virtual_host_are_told_apart_by_it() {
+    fn diff_finds_single_missing_vhost() {
         let names: Vec<String> = (0..200).map(|n| format!("v{n}")).collect();
         let tables = [table(&names), table(&names[..199]), table(&names)];
-        assert!(at_one_index(&of(&tables, digest)) && !are_equal(&of(&tables, digest)));
-        assert!(are_equal(&of(&tables[..1], digest)));
-        let (parts, more) = differing_parts(&of(&tables, sums));
-        assert!((1..=8).contains(&parts.len()) && !more, "{parts:?}");
-        let found = holders(&of(&tables, |table| hashes(table, &parts)));
+        assert!(
+            have_same_index(&per_node(&tables, digest)) && !are_equal(&per_node(&tables, digest))
+        );
+        assert!(are_equal(&per_node(&tables[..1], digest)));
+        let (buckets, more) = differing_buckets(&per_node(&tables, sums));
+        assert!((1..=8).contains(&buckets.len()) && !more, "{buckets:?}");
+        let found = holders(&per_node(&tables, |table| hashes(table, &buckets)));
         // A virtual host comes with seven exchanges, of which one has no name.
         let here = vec![NodeId(1), NodeId(3)];
         assert!(found.values().all(|nodes| *nodes == here), "{found:?}");
@@ -416,26 +432,29 @@ mod tests {
     }
 
     #[test]
-    fn equal_tables_have_no_differing_part_and_unequal_indexes_are_seen() {
+    fn equal_tables_have_no_differing_buckets_and_index_mismatch_is_detected() {
         let tables = [table(&[]), table(&[])];
-        assert!(are_equal(&of(&tables, digest)));
+        assert!(are_equal(&per_node(&tables, digest)));
         assert_eq!(
-            differing_parts(&of(&tables, sums)),
+            differing_buckets(&per_node(&tables, sums)),
             (BTreeSet::new(), false)
         );
         let mut later = table(&[]);
-        later.apply(2, &[], &mut Applied::default());
-        assert!(!at_one_index(&of(&[table(&[]), later], digest)));
+        later.apply(2, &[], &mut ApplyOutput::default());
+        assert!(!have_same_index(&per_node(&[table(&[]), later], digest)));
     }
 
     #[test]
-    fn tables_with_nothing_in_common_are_compared_as_far_as_an_answer_goes() {
+    fn diff_of_disjoint_tables_is_truncated() {
         let names = |tag: &str| (0..4000).map(|n| format!("{tag}{n}")).collect::<Vec<_>>();
         let tables = [table(&names("a")), table(&names("b"))];
-        let (parts, more) = differing_parts(&of(&tables, sums));
-        assert!(more && !parts.is_empty() && parts.len() < BUCKETS);
-        let said = of(&tables, |table| hashes(table, &parts));
-        let most = said.values().map(|said| said.hashes.len() as u64).max();
+        let (buckets, more) = differing_buckets(&per_node(&tables, sums));
+        assert!(more && !buckets.is_empty() && buckets.len() < BUCKETS);
+        let reported = per_node(&tables, |table| hashes(table, &buckets));
+        let most = reported
+            .values()
+            .map(|reported| reported.hashes.len() as u64)
+            .max();
         assert!(most.is_some_and(|most| most > HASHES_MAX / 2 && most <= HASHES_MAX));
     }
 }

@@ -1,18 +1,18 @@
 //! Totals of virtual hosts: each node adds up its own queues and connections, so that an answer is
 //! as long as there are virtual hosts, however many queues there are.
 
-use crate::node::counters::meter::{MessageStats, Rated, add_stats};
+use crate::node::counters::meter::{CountAndRate, MessageStats, add_stats};
 use crate::node::counters::queue_rows::QueueStats;
-use crate::node::inquiry::Detail;
-use crate::node::inquiry::{Inquiry, Observed};
-use crate::operators::Operators;
-use crate::operators::observe::LIVE_DEADLINE;
+use crate::node::inquiry::ConnectionDetail;
+use crate::node::inquiry::{AdminRequest, NodeResponses};
+use crate::operators::Admin;
+use crate::operators::observe::STATUS_TIMEOUT;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::QueueId;
-use warren_queue::Counts;
+use warren_queue::MessageCounts;
 
 /// Queues that are looked up in the table at a time.
 const CHUNK: usize = 512;
@@ -28,9 +28,9 @@ pub struct VhostTotals {
     /// The traffic through its queues.
     pub stats: MessageStats,
     /// Bytes from the clients that are connected.
-    pub received: Rated,
+    pub received: CountAndRate,
     /// Bytes to the clients that are connected.
-    pub sent: Rated,
+    pub sent: CountAndRate,
 }
 
 impl VhostTotals {
@@ -43,51 +43,61 @@ impl VhostTotals {
     }
 }
 
-fn add(to: &mut Rated, more: Rated) {
+fn add(to: &mut CountAndRate, more: CountAndRate) {
     to.total += more.total;
     to.rate += more.rate;
 }
 
 type Totals = BTreeMap<String, VhostTotals>;
 
-impl Operators<'_> {
+impl Admin<'_> {
     /// Totals of virtual hosts, summed over the nodes that answer before the deadline, and which
     /// those are. One with neither messages nor connections may be missing.
     pub async fn vhost_totals(
         self,
-        deadline: Duration,
-    ) -> (BTreeMap<String, VhostTotals>, Observed<()>) {
-        let until = Instant::now() + deadline;
-        let observed: Observed<Totals> = self
+        timeout: Duration,
+    ) -> (BTreeMap<String, VhostTotals>, NodeResponses<()>) {
+        let until = Instant::now() + timeout;
+        let collected: NodeResponses<Totals> = self
             .node
-            .of_all(|node| async move { self.node.ask(node, &Inquiry::Vhosts, until).await })
+            .request_all(|node| async move {
+                self.node
+                    .admin_request(node, &AdminRequest::Vhosts, until)
+                    .await
+            })
             .await;
         let mut sums = Totals::new();
-        for (vhost, totals) in observed.answers.iter().flat_map(|(_, all)| all) {
+        for (vhost, totals) in collected.responses.iter().flat_map(|(_, all)| all) {
             sums.entry(vhost.clone()).or_default().add(totals);
         }
-        let who = Observed {
-            answers: observed.answers.iter().map(|(id, _)| (*id, ())).collect(),
-            silent: observed.silent,
+        let responders = NodeResponses {
+            responses: collected
+                .responses
+                .iter()
+                .map(|(id, _)| (*id, ()))
+                .collect(),
+            unresponsive: collected.unresponsive,
         };
-        (sums, who)
+        (sums, responders)
     }
 
     /// This node's share of the virtual hosts' totals.
-    pub(crate) async fn own_vhosts(self) -> Totals {
+    pub(crate) async fn local_vhost_totals(self) -> Totals {
         let mut sums = Totals::new();
-        let counted: Vec<_> = self.own_queue_counts().await.into_iter().collect();
+        let counted: Vec<_> = self.local_queue_counts().await.into_iter().collect();
         for chunk in counted.chunks(CHUNK) {
             self.add_queues(chunk, &mut sums);
             tokio::task::yield_now().await;
         }
-        let connections =
-            self.node
-                .registry()
-                .describe(0, usize::MAX, Detail::Connections, LIVE_DEADLINE);
+        let connections = self.node.registry().describe(
+            0,
+            usize::MAX,
+            ConnectionDetail::Connections,
+            STATUS_TIMEOUT,
+        );
         for connection in connections.await {
             if let Some(live) = &connection.live {
-                let totals = of(&mut sums, &connection.vhost);
+                let totals = totals_for(&mut sums, &connection.vhost);
                 add(&mut totals.received, live.received);
                 add(&mut totals.sent, live.sent);
             }
@@ -95,13 +105,13 @@ impl Operators<'_> {
         sums
     }
 
-    fn add_queues(self, counted: &[(QueueId, (Counts, QueueStats))], to: &mut Totals) {
+    fn add_queues(self, counted: &[(QueueId, (MessageCounts, QueueStats))], to: &mut Totals) {
         let table = self.node.metadata().table().read();
         for (id, (counts, stats)) in counted {
             let Some(queue) = table.queue_by_id(*id) else {
                 continue;
             };
-            let totals = of(to, queue.vhost);
+            let totals = totals_for(to, queue.vhost);
             totals.ready += counts.ready;
             totals.unacked += counts.unacked;
             add_stats(&mut totals.stats, &stats.messages());
@@ -109,7 +119,7 @@ impl Operators<'_> {
     }
 }
 
-fn of<'a>(sums: &'a mut Totals, vhost: &str) -> &'a mut VhostTotals {
+fn totals_for<'a>(sums: &'a mut Totals, vhost: &str) -> &'a mut VhostTotals {
     sums.entry(vhost.to_owned()).or_default()
 }
 
@@ -119,7 +129,7 @@ mod tests {
 
     #[test]
     fn totals_of_nodes_add_up() {
-        let rated = |total, rate| Rated { total, rate };
+        let rated = |total, rate| CountAndRate { total, rate };
         let one = VhostTotals {
             ready: 1,
             unacked: 2,

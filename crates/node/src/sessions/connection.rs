@@ -13,22 +13,22 @@ mod output;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use inbox::Inbox;
+pub(crate) use inbox::InboxMessage;
 
-use crate::access::audit::{self, Who};
-use crate::access::login_counts::LoginOver;
+use crate::access::audit::{self, Actor};
+use crate::access::login_counts::LoginProtocol;
 use crate::node::Node;
-use crate::node::counters::churn::Churned;
-use crate::node::counters::meter::{self, MessageStats, Meter, rated};
-use crate::node::inquiry::Detail;
+use crate::node::counters::churn::ChurnEvent;
+use crate::node::counters::meter::{self, MessageStats, Meter, count_and_rate};
+use crate::node::inquiry::ConnectionDetail;
 use crate::sessions::client::Client;
-use crate::sessions::parting::part;
-use crate::sessions::registry::{ChannelInfo, Live, Origin};
+use crate::sessions::parting::lingering_close;
+use crate::sessions::registry::{ChannelInfo, ConnectionOrigin, ConnectionStatus};
 use crate::sessions::replies;
 use crate::spans;
 use crate::wire::ToSession;
 use bytes::{Buf, BytesMut};
-use inbox::Mail;
+use inbox::SessionInbox;
 use output::Output;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -48,43 +48,43 @@ const READ_MAX: usize = 256 * 1024;
 const WRITE_HIGH: usize = 512 * 1024;
 /// While so much waits to be written that the client's requests have led to, it is not read from.
 const WRITE_MAX: usize = 8 * 1024 * 1024;
-const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closing connection waits for the client's close-ok, or for its last bytes to be taken.
-const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client's close may wait for what belonged to it to be gone: a little more than a command may take.
-const END_DEADLINE: Duration = Duration::from_secs(12);
-/// How long publishes that have arrived in part may keep more than [`UNFINISHED_KEPT`] while publishes are held back because there is too little memory.
-const UNFINISHED_DEADLINE: Duration = Duration::from_secs(15);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long publishes that have arrived in part may keep more than [`UNFINISHED_BYTES_MAX`] while publishes are held back because there is too little memory.
+const UNFINISHED_TIMEOUT: Duration = Duration::from_secs(15);
 /// Bytes of unfinished publishes that a connection may keep however long publishes are held back.
-const UNFINISHED_KEPT: u64 = 1 << 20;
+const UNFINISHED_BYTES_MAX: u64 = 1 << 20;
 /// How soon a publish that is held back is offered again.
-const BLOCKED_PAUSE: Duration = Duration::from_millis(10);
+const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Serves one accepted connection until it ends.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     node: Arc<Node>,
     stream: S,
-    origin: Origin,
+    origin: ConnectionOrigin,
 ) {
     // Nothing is left of the session by then: nobody waits for a client that takes its time to
     // leave.
-    if let Some(stream) = converse(node, stream, origin).await {
-        part(stream, CLOSE_DEADLINE).await;
+    if let Some(stream) = run_session(node, stream, origin).await {
+        lingering_close(stream, CLOSE_TIMEOUT).await;
     }
 }
 
 /// Serves the connection's session. Returns the stream if the client may still have to read the
 /// last of what was written to it.
-async fn converse<S: AsyncRead + AsyncWrite + Unpin>(
+async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
     node: Arc<Node>,
     stream: S,
-    origin: Origin,
+    origin: ConnectionOrigin,
 ) -> Option<S> {
     let (sender, inbox) = mpsc::unbounded_channel();
     let id = node.register_session(sender.clone());
     let mut session = Session::new(id, node.identity(), node.settings().limits);
     if let Some(user) = origin.tls.as_ref().and_then(|tls| tls.user.clone()) {
-        session.set_certified(user);
+        session.set_certificate_user(user);
     }
     let peer = origin.peer;
     let client = Client::new(node.clone(), id, peer, sender.clone());
@@ -95,49 +95,49 @@ async fn converse<S: AsyncRead + AsyncWrite + Unpin>(
         stream,
         session,
         client,
-        mail: Mail::new(inbox),
+        inbox: SessionInbox::new(inbox),
         read: BytesMut::new(),
         read_size: READ_MIN,
         output: Output::default(),
         blocked_since: None,
         unfinished: 0,
-        end: false,
-        awaited_since: now,
+        eof: false,
+        handshake_since: now,
         last_read: now,
         last_write: now,
         closing: None,
-        announced: false,
-        login_told: false,
-        timer: Box::pin(tokio::time::sleep_until(now + HANDSHAKE_DEADLINE)),
+        registered: false,
+        login_reported: false,
+        timer: Box::pin(tokio::time::sleep_until(now + HANDSHAKE_TIMEOUT)),
         traffic: Meter::new(now),
         reported: MessageCounts::default(),
-        reported_traffic: Traffic::default(),
+        reported_traffic: SocketTraffic::default(),
         origin,
         sender,
         kill: kill.clone(),
         span: tracing::Span::none(),
     };
-    let why = tokio::select! {
+    let reason = tokio::select! {
         biased;
         () = kill.notified() => "closed for an operator; its client did not answer".to_owned(),
-        why = connection.run() => why,
+        reason = connection.run() => reason,
     };
-    connection.report();
-    node.alarms().account(connection.unfinished, 0);
+    connection.report_counters();
+    node.alarms().account_memory(connection.unfinished, 0);
     if node.registry().remove(id.number) {
-        node.counters().churn.count(Churned::ConnectionClosed, 1);
+        node.counters().churn.count(ChurnEvent::ConnectionClosed, 1);
     }
-    connection.client.gone();
-    node.forget_session(id);
+    connection.client.on_disconnect();
+    node.unregister_session(id);
     let user = connection.session.user();
-    if connection.announced {
-        connection.span.record("reason", &why);
-        audit::disconnected(&connection.who(), connection.session.vhost(), &why);
-        tracing::info!(%peer, user, session = %id, reason = %why, "connection closed");
+    if connection.registered {
+        connection.span.record("reason", &reason);
+        audit::disconnected(&connection.actor(), connection.session.vhost(), &reason);
+        tracing::info!(%peer, user, session = %id, reason = %reason, "connection closed");
     } else {
-        tracing::debug!(%peer, user, session = %id, reason = %why, "connection closed before it was opened");
+        tracing::debug!(%peer, user, session = %id, reason = %reason, "connection closed before it was opened");
     }
-    connection.has_said_all().then_some(connection.stream)
+    connection.is_finished().then_some(connection.stream)
 }
 
 struct Connection<S> {
@@ -145,7 +145,7 @@ struct Connection<S> {
     stream: S,
     session: Session,
     client: Client,
-    mail: Mail,
+    inbox: SessionInbox,
     read: BytesMut,
     read_size: usize,
     output: Output,
@@ -154,24 +154,24 @@ struct Connection<S> {
     /// The bytes of unfinished publishes that were reported to the node.
     unfinished: u64,
     /// The client has closed its side.
-    end: bool,
+    eof: bool,
     /// Since when the client's part of the handshake is waited for.
-    awaited_since: Instant,
+    handshake_since: Instant,
     last_read: Instant,
     last_write: Instant,
     /// The phase in which the connection comes to its end, and since when.
     closing: Option<(Phase, Instant)>,
-    announced: bool,
+    registered: bool,
     /// The outcome of its login has been reported.
-    login_told: bool,
+    login_reported: bool,
     timer: Pin<Box<Sleep>>,
-    traffic: Meter<Traffic>,
+    traffic: Meter<SocketTraffic>,
     /// The session's counts as reported to the node.
     reported: MessageCounts,
-    reported_traffic: Traffic,
-    origin: Origin,
+    reported_traffic: SocketTraffic,
+    origin: ConnectionOrigin,
     /// The sending end of the inbox.
-    sender: mpsc::UnboundedSender<Inbox>,
+    sender: mpsc::UnboundedSender<InboxMessage>,
     /// Ends this connection at once.
     kill: Arc<Notify>,
     /// The whole of it, where traces are exported.
@@ -180,14 +180,14 @@ struct Connection<S> {
 
 /// Bytes and system calls of a connection.
 #[derive(Clone, Copy, Default)]
-struct Traffic {
+struct SocketTraffic {
     received: u64,
     sent: u64,
     reads: u64,
     writes: u64,
 }
 
-impl std::ops::Sub for Traffic {
+impl std::ops::Sub for SocketTraffic {
     type Output = Self;
 
     fn sub(self, earlier: Self) -> Self {
@@ -202,7 +202,7 @@ impl std::ops::Sub for Traffic {
 
 /// The sources that a wait has found ready.
 #[derive(Default)]
-struct Found {
+struct Readiness {
     input: bool,
     inbox: bool,
     timer: bool,
@@ -211,66 +211,72 @@ struct Found {
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns why the connection ended.
     async fn run(&mut self) -> String {
-        let mut taken = Vec::new();
+        let mut messages = Vec::new();
         loop {
-            let found = match self.wait(&mut taken).await {
-                Ok(found) => found,
+            let ready = match self.wait(&mut messages).await {
+                Ok(ready) => ready,
                 Err(error) => return error.to_string(),
             };
             self.client.refresh();
-            let reads = self.reads();
-            self.client.set_reads(reads);
-            for message in taken.drain(..) {
-                self.take(message);
+            let is_reading = self.client_is_reading();
+            self.client.set_reading(is_reading);
+            for message in messages.drain(..) {
+                self.handle_message(message);
             }
-            if found.input {
+            if ready.input {
                 self.last_read = Instant::now();
             }
-            if found.input || found.inbox || found.timer {
-                self.digest();
+            if ready.input || ready.inbox || ready.timer {
+                self.process_input();
             }
             self.client.flush();
-            if found.timer {
+            if ready.timer {
                 self.client.refuse_overdue(&mut self.session);
             }
-            if let Some(why) = self.client.give_up().or_else(|| self.wastes_memory()) {
-                self.session.force_close(&why, &mut self.client);
-            } else if found.timer {
-                // Batches that were given up hold no consumer back any more.
-                self.client.cancel_stranded(&mut self.session);
-            }
-            self.client.pass_outcomes_on(&mut self.session);
-            self.session.flush_confirms();
-            self.client.count_use(&self.session);
-            self.report();
-            if found.timer
-                && let Some(why) = self.check_time()
+            if let Some(reason) = self
+                .client
+                .expire_publishes()
+                .or_else(|| self.check_unfinished_publishes())
             {
-                return why;
+                self.session.force_close(&reason, &mut self.client);
+            } else if ready.timer {
+                // Batches that were given up hold no consumer back any more.
+                self.client.cancel_unavailable_consumers(&mut self.session);
             }
-            self.announce();
-            if self.has_said_all() {
+            self.client.dispatch_outcomes(&mut self.session);
+            self.session.flush_confirms();
+            self.client.update_usage(&self.session);
+            self.report_counters();
+            if ready.timer
+                && let Some(reason) = self.check_timeouts()
+            {
+                return reason;
+            }
+            self.track_phase();
+            if self.is_finished() {
                 return self.session.refused_login().map_or_else(
                     || "closed".to_owned(),
-                    |why| format!("login refused: {why}"),
+                    |reason| format!("login refused: {reason}"),
                 );
             }
-            if self.end {
+            if self.eof {
                 return "client closed the socket".into();
             }
         }
     }
 
     /// Tells the node what the session has counted.
-    fn report(&mut self) {
-        let new = self.traffic.now - self.reported_traffic;
+    fn report_counters(&mut self) {
+        let new = self.traffic.total - self.reported_traffic;
         if new.received + new.sent > 0 {
             self.node.registry().count_bytes(new.received, new.sent);
-            self.reported_traffic = self.traffic.now;
+            self.reported_traffic = self.traffic.total;
         }
         let unfinished = self.session.unfinished_bytes();
         if unfinished != self.unfinished {
-            self.node.alarms().account(self.unfinished, unfinished);
+            self.node
+                .alarms()
+                .account_memory(self.unfinished, unfinished);
             self.unfinished = unfinished;
         }
         let counts = self.session.counts();
@@ -287,12 +293,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn tick(&mut self, now: Instant) {
         if self.traffic.tick(now) {
-            self.session.mark();
+            self.session.sample_counts();
         }
     }
 
     /// How the connection is, for operators.
-    fn live(&mut self, detail: Detail) -> Live {
+    fn status(&mut self, detail: ConnectionDetail) -> ConnectionStatus {
         let now = Instant::now();
         self.tick(now);
         let (recent, over) = self.traffic.recent(now);
@@ -301,7 +307,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         for status in self.session.channels() {
             let of_channel = meter::stats(&status.counts, &status.recent, over);
             meter::add_stats(&mut stats, &of_channel);
-            if detail == Detail::Channels {
+            if detail == ConnectionDetail::Channels {
                 channels.push(ChannelInfo {
                     number: status.number,
                     confirm: status.confirm,
@@ -333,18 +339,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
         };
-        let traffic = self.traffic.now;
-        Live {
+        let traffic = self.traffic.total;
+        ConnectionStatus {
             state: state.to_owned(),
             channel_count: self.session.channel_count() as u64,
-            received: rated(traffic.received, recent.received, over),
-            sent: rated(traffic.sent, recent.sent, over),
+            received: count_and_rate(traffic.received, recent.received, over),
+            sent: count_and_rate(traffic.sent, recent.sent, over),
             reads: traffic.reads,
             writes: traffic.writes,
             pending: self.pending_output() as u64,
             stats,
             channels,
-            consumers: if detail == Detail::Consumers {
+            consumers: if detail == ConnectionDetail::Consumers {
                 self.client.consumers(&self.session)
             } else {
                 Vec::new()
@@ -353,14 +359,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Why publishes that have arrived in part must not be waited for any longer. They may be what there is too little memory for, and their clients dead.
-    fn wastes_memory(&self) -> Option<String> {
-        let since = self.blocked_since.filter(|_| self.node.alarms().alarm())?;
-        let wastes = since.elapsed() >= UNFINISHED_DEADLINE
-            && self.session.unfinished_bytes() > UNFINISHED_KEPT;
-        wastes.then(|| {
+    fn check_unfinished_publishes(&self) -> Option<String> {
+        let since = self
+            .blocked_since
+            .filter(|_| self.node.alarms().is_active())?;
+        let is_overdue = since.elapsed() >= UNFINISHED_TIMEOUT
+            && self.session.unfinished_bytes() > UNFINISHED_BYTES_MAX;
+        is_overdue.then(|| {
             format!(
                 "publishes that had not arrived whole or were not committed were held back for {} s, since this node is low on memory or disk space",
-                UNFINISHED_DEADLINE.as_secs()
+                UNFINISHED_TIMEOUT.as_secs()
             )
         })
     }
@@ -370,20 +378,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Whether the client takes what it is sent.
-    fn reads(&mut self) -> bool {
+    fn client_is_reading(&mut self) -> bool {
         self.pending_output() < WRITE_HIGH
     }
 
     /// Whether the session is over, and the stream has taken the last of it.
-    fn has_said_all(&mut self) -> bool {
+    fn is_finished(&mut self) -> bool {
         self.session.phase() == Phase::Closed && self.pending_output() == 0
     }
 
     /// While a publish is held back, reading goes on until the buffer is full: so the client's end is noticed.
     fn wants_input(&mut self) -> bool {
-        !self.end
+        !self.eof
             && self.client.publisher().has_room()
-            && self.output.asked_for(self.session.out()) < WRITE_MAX
+            && self.output.pending_responses(self.session.out()) < WRITE_MAX
             && self.read.len() < self.read_max()
     }
 
@@ -398,9 +406,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Writes, and waits for something to do.
-    async fn wait(&mut self, taken: &mut Vec<Inbox>) -> io::Result<Found> {
+    async fn wait(&mut self, messages: &mut Vec<InboxMessage>) -> io::Result<Readiness> {
         let wants_input = self.wants_input();
-        let reads = self.reads();
+        let is_reading = self.client_is_reading();
         let deadline = self.next_deadline();
         if self.timer.deadline() != deadline {
             self.timer.as_mut().reset(deadline);
@@ -412,35 +420,35 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         }
         poll_fn(|cx| {
-            let mut found = Found::default();
+            let mut ready = Readiness::default();
             let wrote = self
                 .output
                 .poll_write(&mut self.stream, self.session.out(), cx)?;
             if wrote.writes > 0 {
-                self.traffic.now.sent += wrote.bytes;
-                self.traffic.now.writes += wrote.writes;
+                self.traffic.total.sent += wrote.bytes;
+                self.traffic.total.writes += wrote.writes;
                 self.last_write = Instant::now();
             }
             if wants_input {
                 match pin!(self.stream.read_buf(&mut self.read)).poll(cx) {
                     Poll::Ready(Ok(0)) => {
-                        self.end = true;
-                        found.input = true;
+                        self.eof = true;
+                        ready.input = true;
                     }
                     Poll::Ready(Ok(n)) => {
-                        self.traffic.now.received += n as u64;
-                        self.traffic.now.reads += 1;
-                        found.input = true;
+                        self.traffic.total.received += n as u64;
+                        self.traffic.total.reads += 1;
+                        ready.input = true;
                     }
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                     Poll::Pending => {}
                 }
             }
-            found.inbox = self.mail.poll_take(reads, taken, cx);
-            found.timer = self.timer.as_mut().poll(cx).is_ready();
-            let is_awaited = !reads || self.session.phase() == Phase::Closed;
-            if found.input || found.inbox || found.timer || (wrote.all && is_awaited) {
-                Poll::Ready(Ok(found))
+            ready.inbox = self.inbox.poll_take(is_reading, messages, cx);
+            ready.timer = self.timer.as_mut().poll(cx).is_ready();
+            let is_awaited = !is_reading || self.session.phase() == Phase::Closed;
+            if ready.input || ready.inbox || ready.timer || (wrote.drained && is_awaited) {
+                Poll::Ready(Ok(ready))
             } else {
                 Poll::Pending
             }
@@ -448,40 +456,46 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         .await
     }
 
-    fn take(&mut self, message: Inbox) {
-        if let Inbox::Describe(detail, reply) = message {
+    fn handle_message(&mut self, message: InboxMessage) {
+        if let InboxMessage::Describe(detail, reply) = message {
             // The requester may have given up.
-            let _ = reply.send(self.live(detail));
+            let _ = reply.send(self.status(detail));
             return;
         }
         let (session, client) = (&mut self.session, &mut self.client);
         match message {
-            Inbox::Owner(ToSession::Deliveries(deliveries)) => {
+            InboxMessage::Queue(ToSession::Deliveries(deliveries)) => {
                 let before = session.out().len();
-                client.deliveries(session, &deliveries);
-                self.output.delivered(session.out().len() - before);
+                client.handle_deliveries(session, &deliveries);
+                self.output.record_deliveries(session.out().len() - before);
             }
-            Inbox::Owner(ToSession::Published {
+            InboxMessage::Queue(ToSession::Published {
                 shard,
                 number,
                 refused,
-            }) => client.publisher().published(shard, number, &refused),
-            Inbox::Owner(ToSession::Answer { id, answer }) => client.answered(session, id, answer),
-            Inbox::Owner(ToSession::AskLeave { consumer }) => session.wants_leave(consumer, client),
-            Inbox::Owner(ToSession::GiveBack { consumer, unused }) => {
-                session.leave_back(consumer, unused, client)
+            }) => client.publisher().handle_outcome(shard, number, &refused),
+            InboxMessage::Queue(ToSession::Response { id, response }) => {
+                client.handle_response(session, id, response)
             }
-            Inbox::Owner(ToSession::Cancelled { consumer }) => client.cancelled(session, consumer),
-            Inbox::Owner(ToSession::Activity { consumer, active }) => {
+            InboxMessage::Queue(ToSession::RequestPermits { consumer }) => {
+                session.request_permits(consumer, client)
+            }
+            InboxMessage::Queue(ToSession::ReturnPermits { consumer, unused }) => {
+                session.return_permits(consumer, unused, client)
+            }
+            InboxMessage::Queue(ToSession::Cancelled { consumer }) => {
+                client.handle_cancelled(session, consumer)
+            }
+            InboxMessage::Queue(ToSession::Activity { consumer, active }) => {
                 client.set_single_active(consumer, active)
             }
-            Inbox::Owner(ToSession::TimedOut {
+            InboxMessage::Queue(ToSession::TimedOut {
                 consumer,
                 positions,
                 timeout_ms,
-            }) => client.timed_out(session, consumer, &positions, timeout_ms),
-            Inbox::Reply { channel, id, reply } => session.reply(channel, id, reply, client),
-            Inbox::DirectReply(reply) => {
+            }) => client.handle_ack_timeout(session, consumer, &positions, timeout_ms),
+            InboxMessage::Reply { channel, id, reply } => session.reply(channel, id, reply, client),
+            InboxMessage::DirectReply(reply) => {
                 let (before, head) = (session.out().len(), &reply.head);
                 // Other mail takes replies along, and no credit bounds them as it does deliveries.
                 if (self.output.pending(session.out()) as u64) < replies::WAITING_BYTES_MAX {
@@ -492,34 +506,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         &reply.body,
                     );
                 }
-                self.output.delivered(session.out().len() - before);
+                self.output.record_deliveries(session.out().len() - before);
             }
-            Inbox::LoginChecked(verdict) => {
-                self.awaited_since = Instant::now();
-                session.login_checked(verdict, client);
+            InboxMessage::LoginChecked(verdict) => {
+                self.handshake_since = Instant::now();
+                session.complete_login(verdict, client);
             }
-            Inbox::AskAgain(id) => client.ask_again(session, id),
-            Inbox::NodeLost(node) => client.node_lost(session, node),
-            Inbox::MembersChanged => client.members_changed(session),
-            Inbox::Leader(token) => {
+            InboxMessage::RetryRequest(id) => client.retry_request(session, id),
+            InboxMessage::NodeLost(node) => client.node_lost(session, node),
+            InboxMessage::MembersChanged => client.members_changed(session),
+            InboxMessage::LeaderAnnounced(token) => {
                 client.leader_announced(session, token.shard, token.leader.term)
             }
-            Inbox::Alarm(reason) => {
+            InboxMessage::Alarm(reason) => {
                 if reason.is_none() {
                     session.set_blocked(None);
                 }
             }
-            Inbox::Close(why) => session.force_close(&why, client),
+            InboxMessage::Close(reason) => session.force_close(&reason, client),
             // It is answered above.
-            Inbox::Describe(..) => {}
-            Inbox::UserDeleted(user) => session.user_deleted(&user, client),
-            Inbox::VhostDeleted(vhost) => session.vhost_deleted(&vhost, client),
-            Inbox::TableReplaced => client.table_replaced(session),
+            InboxMessage::Describe(..) => {}
+            InboxMessage::UserDeleted(user) => session.user_deleted(&user, client),
+            InboxMessage::VhostDeleted(vhost) => session.vhost_deleted(&vhost, client),
+            InboxMessage::TableReplaced => client.table_replaced(session),
         }
     }
 
     /// Lets the session digest what has been read.
-    fn digest(&mut self) {
+    fn process_input(&mut self) {
         if !self.read.is_empty() || self.blocked_since.is_some() {
             let before = self.read.len();
             if self.blocked_since.is_some() {
@@ -543,16 +557,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn next_deadline(&self) -> Instant {
         if self.blocked_since.is_some() {
-            return Instant::now() + BLOCKED_PAUSE;
+            return Instant::now() + BLOCKED_RETRY_DELAY;
         }
         match self.session.phase() {
             Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open => {
-                self.awaited_since + HANDSHAKE_DEADLINE
+                self.handshake_since + HANDSHAKE_TIMEOUT
             }
             // It is the client that waits.
-            Phase::Login => Instant::now() + HANDSHAKE_DEADLINE,
-            Phase::Ending => self.closing_since() + END_DEADLINE,
-            Phase::Closing | Phase::Closed => self.closing_since() + CLOSE_DEADLINE,
+            Phase::Login => Instant::now() + HANDSHAKE_TIMEOUT,
+            Phase::Ending => self.closing_since() + CLEANUP_TIMEOUT,
+            Phase::Closing | Phase::Closed => self.closing_since() + CLOSE_TIMEOUT,
             Phase::Running => {
                 let heartbeat = match self.session.heartbeat_s() {
                     0 => Instant::now() + Duration::from_secs(3600),
@@ -573,19 +587,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Heartbeats and deadlines. Returns why the connection must end, if it must.
-    fn check_time(&mut self) -> Option<String> {
+    fn check_timeouts(&mut self) -> Option<String> {
         let now = Instant::now();
         match self.session.phase() {
             Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open
-                if now >= self.awaited_since + HANDSHAKE_DEADLINE =>
+                if now >= self.handshake_since + HANDSHAKE_TIMEOUT =>
             {
                 Some("handshake timed out".into())
             }
             // Such a client is not read from, so that nobody would see it leave.
             Phase::Login => (!self.wants_input()).then(|| "it did not wait for its login".into()),
-            Phase::Ending => (now >= self.closing_since() + END_DEADLINE)
+            Phase::Ending => (now >= self.closing_since() + CLEANUP_TIMEOUT)
                 .then(|| "closed, but its queues did not answer in time".into()),
-            Phase::Closing | Phase::Closed => (now >= self.closing_since() + CLOSE_DEADLINE)
+            Phase::Closing | Phase::Closed => (now >= self.closing_since() + CLOSE_TIMEOUT)
                 .then(|| "the client did not answer connection.close in time".into()),
             Phase::Running if self.session.heartbeat_s() > 0 => {
                 let interval = Duration::from_secs(self.session.heartbeat_s().into());
@@ -611,21 +625,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    fn announce(&mut self) {
+    fn track_phase(&mut self) {
         let phase = self.session.phase();
         if matches!(phase, Phase::Ending | Phase::Closing | Phase::Closed)
-            && self.closing.is_none_or(|(known, _)| known != phase)
+            && self.closing.is_none_or(|(previous, _)| previous != phase)
         {
             self.closing = Some((phase, Instant::now()));
         }
-        if !self.login_told
-            && let Some(succeeded) = self.session.login_verdict()
+        if !self.login_reported
+            && let Some(succeeded) = self.session.login_succeeded()
         {
-            self.login_told = true;
-            self.tell_login(succeeded);
+            self.login_reported = true;
+            self.report_login(succeeded);
         }
-        if !self.announced && self.session.phase() == Phase::Running {
-            self.announced = true;
+        if !self.registered && self.session.phase() == Phase::Running {
+            self.registered = true;
             self.node.registry().insert(
                 self.client.number(),
                 &self.session,
@@ -636,10 +650,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.node
                 .counters()
                 .churn
-                .count(Churned::ConnectionOpened, 1);
-            let who = self.who();
-            audit::connected(&who, self.session.vhost(), self.session.client());
-            self.span = spans::connection(&who.user, self.session.vhost(), &who.peer);
+                .count(ChurnEvent::ConnectionOpened, 1);
+            let actor = self.actor();
+            audit::connected(&actor, self.session.vhost(), self.session.client());
+            self.span = spans::connection(&actor.user, self.session.vhost(), &actor.peer);
             tracing::info!(
                 peer = %self.origin.peer,
                 user = self.session.user(),
@@ -653,21 +667,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Reports the outcome of the login. Of a refused one its client learns no more than that the
     /// log has the reason.
-    fn tell_login(&self, succeeded: bool) {
+    fn report_login(&self, succeeded: bool) {
         // The HTTP API has counted the login that its own sessions use again.
         if self.origin.local.is_some() {
-            self.node.access().count_login(LoginOver::Amqp, succeeded);
+            self.node
+                .access()
+                .count_login(LoginProtocol::Amqp, succeeded);
         }
         if let Some(reason) = self.session.refused_login() {
-            let who = self.who();
-            audit::login_refused(&who, reason);
-            tracing::info!(peer = %self.origin.peer, user = who.user, reason, "an AMQP login was refused");
+            let actor = self.actor();
+            audit::login_refused(&actor, reason);
+            tracing::info!(peer = %self.origin.peer, user = actor.user, reason, "an AMQP login was refused");
         }
     }
 
     /// The client's identity, for the audit log.
-    fn who(&self) -> Who {
-        Who {
+    fn actor(&self) -> Actor {
+        Actor {
             user: self.session.user().to_owned(),
             peer: self.origin.peer.to_string(),
             via: "amqp",

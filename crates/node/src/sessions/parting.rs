@@ -10,18 +10,21 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 /// Bytes that are dropped at once.
-const PIECE: usize = 4096;
+const DISCARD_BYTES: usize = 4096;
 
 /// Closes a stream, and waits for so long at most until the client has done so, too.
-pub(crate) async fn part<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, patience: Duration) {
-    let parted = async {
+pub(crate) async fn lingering_close<S: AsyncRead + AsyncWrite + Unpin>(
+    mut stream: S,
+    max_wait: Duration,
+) {
+    let closed = async {
         stream.shutdown().await?;
-        let mut dropped = vec![0; PIECE];
+        let mut dropped = vec![0; DISCARD_BYTES];
         while stream.read(&mut dropped).await? > 0 {}
         io::Result::Ok(())
     };
     // However it ends, there is nothing left to do.
-    let _ = timeout(patience, parted).await;
+    let _ = timeout(max_wait, closed).await;
 }
 
 #[cfg(test)]
@@ -29,14 +32,14 @@ mod tests {
     use super::*;
     use tokio::time::Instant;
 
-    const DEADLINE: Duration = Duration::from_secs(20);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn a_client_that_goes_on_writing_reads_the_last_word() {
+    async fn client_that_keeps_writing_receives_final_output() {
         let (mut client, mut server) = tokio::io::duplex(64);
         let serving = tokio::spawn(async move {
             server.write_all(b"bye").await.unwrap();
-            part(server, DEADLINE).await;
+            lingering_close(server, TEST_TIMEOUT).await;
             Instant::now()
         });
         client.write_all(&[0; 10_000]).await.unwrap();
@@ -45,15 +48,19 @@ mod tests {
         assert_eq!(read, b"bye");
         let leaves = Instant::now();
         drop(client);
-        let ended = timeout(DEADLINE / 2, serving).await.expect("at once");
+        let ended = timeout(TEST_TIMEOUT / 2, serving).await.expect("at once");
         assert!(ended.unwrap() >= leaves);
     }
 
     #[tokio::test]
-    async fn a_client_that_stays_is_left() {
+    async fn lingering_close_times_out_if_client_stays_open() {
         let (client, server) = tokio::io::duplex(64);
-        let parted = timeout(DEADLINE, part(server, Duration::from_millis(10))).await;
-        parted.expect("it has had its time");
+        let closed = timeout(
+            TEST_TIMEOUT,
+            lingering_close(server, Duration::from_millis(10)),
+        )
+        .await;
+        closed.expect("it has had its time");
         drop(client);
     }
 }

@@ -3,11 +3,11 @@
 //! Fixed facts stand in the registry; changing ones are asked of the connection's own task, so that
 //! serving costs nothing for being looked at. A connection whose client does not read may not
 //! answer in time: then it is shown without numbers. It can be closed all the same
-//! ([`Registry::cut_off`]).
+//! ([`Registry::abort_after_grace`]).
 
-use crate::node::counters::meter::{MessageStats, Rated};
-use crate::node::inquiry::Detail;
-use crate::sessions::connection::Inbox;
+use crate::node::counters::meter::{CountAndRate, MessageStats};
+use crate::node::inquiry::ConnectionDetail;
+use crate::sessions::connection::InboxMessage;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ const KILL_AFTER: Duration = Duration::from_secs(6);
 
 /// Where a client's bytes come from.
 #[derive(Clone, Debug)]
-pub struct Origin {
+pub struct ConnectionOrigin {
     /// The client's address.
     pub peer: SocketAddr,
     /// The address that it connected to; none for a session of the HTTP API's.
@@ -55,7 +55,7 @@ pub struct TlsPeer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// Where it is used, and its file.
-    pub what: String,
+    pub description: String,
     /// Its subject.
     pub subject: String,
     /// The last moment at which it is valid.
@@ -93,21 +93,21 @@ pub struct ConnectionInfo {
     /// Heartbeat in seconds; 0: none.
     pub heartbeat_s: u16,
     /// The changing state; none if the connection did not answer in time.
-    pub live: Option<Live>,
+    pub live: Option<ConnectionStatus>,
 }
 
 /// The changing state of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Live {
+pub struct ConnectionStatus {
     /// `running`, `blocked` or `closing`.
     pub state: String,
     /// Open channels.
     pub channel_count: u64,
     /// Bytes from the client.
-    pub received: Rated,
+    pub received: CountAndRate,
     /// Bytes to the client.
-    pub sent: Rated,
+    pub sent: CountAndRate,
     /// Reads and writes.
     pub reads: u64,
     /// Writes.
@@ -179,9 +179,9 @@ pub struct ConsumerInfo {
 }
 
 /// A connection in the registry.
-pub(crate) struct Known {
+pub(crate) struct RegistryEntry {
     pub(crate) info: ConnectionInfo,
-    inbox: mpsc::UnboundedSender<Inbox>,
+    inbox: mpsc::UnboundedSender<InboxMessage>,
     /// Ends the connection whatever its client does.
     kill: Arc<Notify>,
 }
@@ -189,7 +189,7 @@ pub(crate) struct Known {
 /// All opened connections, by number.
 #[derive(Default)]
 pub(crate) struct Registry {
-    all: RwLock<BTreeMap<u64, Arc<Known>>>,
+    all: RwLock<BTreeMap<u64, Arc<RegistryEntry>>>,
     received: AtomicU64,
     sent: AtomicU64,
 }
@@ -200,12 +200,12 @@ impl Registry {
         &self,
         number: u64,
         session: &Session,
-        origin: &Origin,
-        inbox: mpsc::UnboundedSender<Inbox>,
+        origin: &ConnectionOrigin,
+        inbox: mpsc::UnboundedSender<InboxMessage>,
         kill: Arc<Notify>,
     ) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let (channel_max, frame_max) = session.tuned();
+        let (channel_max, frame_max) = session.negotiated_limits();
         let info = ConnectionInfo {
             number,
             name: name(number, origin),
@@ -222,8 +222,8 @@ impl Registry {
             heartbeat_s: session.heartbeat_s(),
             live: None,
         };
-        let known = Known { info, inbox, kill };
-        self.all.write().insert(number, Arc::new(known));
+        let entry = RegistryEntry { info, inbox, kill };
+        self.all.write().insert(number, Arc::new(entry));
     }
 
     /// Returns whether it was open.
@@ -231,17 +231,17 @@ impl Registry {
         self.all.write().remove(&number).is_some()
     }
 
-    pub(crate) fn get(&self, number: u64) -> Option<Arc<Known>> {
+    pub(crate) fn get(&self, number: u64) -> Option<Arc<RegistryEntry>> {
         self.all.read().get(&number).cloned()
     }
 
     /// Ends those connections that are still there when their clients have had the time to answer a
     /// close: one that does not read what it is sent is never told of it.
-    pub(crate) fn cut_off(&self, which: impl Fn(&ConnectionInfo) -> bool) {
+    pub(crate) fn abort_after_grace(&self, filter: impl Fn(&ConnectionInfo) -> bool) {
         let kills: Vec<Arc<Notify>> = {
             let all = self.all.read();
-            let chosen = all.values().filter(|known| which(&known.info));
-            chosen.map(|known| known.kill.clone()).collect()
+            let chosen = all.values().filter(|entry| filter(&entry.info));
+            chosen.map(|entry| entry.kill.clone()).collect()
         };
         if kills.is_empty() {
             return;
@@ -272,55 +272,55 @@ impl Registry {
     pub(crate) async fn describe(
         &self,
         after: u64,
-        most: usize,
-        detail: Detail,
-        deadline: Duration,
+        limit: usize,
+        detail: ConnectionDetail,
+        timeout: Duration,
     ) -> Vec<ConnectionInfo> {
         let range = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
-        let chosen: Vec<Arc<Known>> = {
+        let chosen: Vec<Arc<RegistryEntry>> = {
             let all = self.all.read();
             all.range(range)
-                .take(most)
+                .take(limit)
                 .map(|(_, k)| k.clone())
                 .collect()
         };
-        let until = Instant::now() + deadline;
-        let ask = |known: &Arc<Known>| {
+        let until = Instant::now() + timeout;
+        let request_status = |entry: &Arc<RegistryEntry>| {
             let (sender, receiver) = oneshot::channel();
             // A connection that has just ended does not answer.
-            let _ = known.inbox.send(Inbox::Describe(detail, sender));
+            let _ = entry.inbox.send(InboxMessage::Describe(detail, sender));
             receiver
         };
-        let answers: Vec<_> = chosen.iter().map(ask).collect();
+        let responses: Vec<_> = chosen.iter().map(request_status).collect();
         let mut infos = Vec::with_capacity(chosen.len());
-        for (known, answer) in chosen.iter().zip(answers) {
-            let live = tokio::time::timeout_at(until, answer).await;
+        for (entry, response) in chosen.iter().zip(responses) {
+            let live = tokio::time::timeout_at(until, response).await;
             infos.push(ConnectionInfo {
                 live: live.ok().and_then(Result::ok),
-                ..known.info.clone()
+                ..entry.info.clone()
             });
         }
         infos
     }
 }
 
-impl Known {
+impl RegistryEntry {
     /// Tells the connection's task to end it.
     pub(crate) fn close(&self, reason: &str) {
-        let _ = self.inbox.send(Inbox::Close(reason.to_owned()));
+        let _ = self.inbox.send(InboxMessage::Close(reason.to_owned()));
     }
 }
 
 /// `127.0.0.1:40000 -> 127.0.0.1:5672`, as RabbitMQ has it.
-fn name(number: u64, origin: &Origin) -> String {
+fn name(number: u64, origin: &ConnectionOrigin) -> String {
     match origin.local {
-        Some(local) => format!("{} -> {}", plain(origin.peer), plain(local)),
-        None => format!("{} (direct) {number}", plain(origin.peer)),
+        Some(local) => format!("{} -> {}", canonical(origin.peer), canonical(local)),
+        None => format!("{} (direct) {number}", canonical(origin.peer)),
     }
 }
 
 /// An address as RabbitMQ writes it: IPv4 as such also where a socket for both has taken it.
-fn plain(address: SocketAddr) -> SocketAddr {
+fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
@@ -329,8 +329,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_rabbitmqs() {
-        let origin = |peer: &str, local: Option<&str>| Origin {
+    fn connection_names_match_rabbitmq() {
+        let origin = |peer: &str, local: Option<&str>| ConnectionOrigin {
             peer: peer.parse().unwrap(),
             local: local.map(|local| local.parse().unwrap()),
             tls: None,

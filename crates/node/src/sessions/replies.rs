@@ -3,13 +3,13 @@
 //! An address names its node and has 128 random bits; that node alone knows whose it is, and only
 //! publishers of the same virtual host reach it. A reply goes straight to the consumer's session,
 //! over a link if need be: no log and no table knows of it, and it arrives at most once.
-//! Between nodes: a frame of the traffic class publish whose head is [`MARK`] and an archive of
-//! [`Head`], with the body as its bulk. The same frame as a request asks whether the address lives.
+//! Between nodes: a frame of the traffic class publish whose head is [`REPLY_TAG`] and an archive of
+//! [`ReplyHeader`], with the body as its bulk. The same frame as a request asks whether the address lives.
 //! Invariant: the replies that wait for a connection or a link are bounded; more are dropped.
 
 use crate::node::Node;
-use crate::sessions::connection::Inbox;
-use crate::wire::Malformed;
+use crate::sessions::connection::InboxMessage;
+use crate::wire::MalformedFrame;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use parking_lot::RwLock;
@@ -18,38 +18,38 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use warren_model::{Level, NodeId, Refusal, planted};
+use warren_model::{FeatureLevel, NodeId, Refusal, planted};
 use warren_session::REPLY_TO;
 use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
 
 /// The first byte of a head, where other frames have the number of a lane.
-const MARK: u8 = 254;
+const REPLY_TAG: u8 = 254;
 /// The answer's head if an address lives.
-const LIVES: &[u8] = &[1];
+const ADDRESS_EXISTS: &[u8] = &[1];
 /// A reply is dropped while so much waits for its connection, or for its link.
 pub(crate) const WAITING_BYTES_MAX: u64 = 64 << 20;
 /// The memory of a waiting reply besides its properties and body.
-const BYTES_A_REPLY: usize = 512;
+const REPLY_OVERHEAD: usize = 512;
 /// An address whose node does not answer within this time counts as gone.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A reply without its body.
 #[derive(Archive, Serialize, Deserialize, PartialEq, Eq, Debug)]
-pub(crate) struct Head {
+pub(crate) struct ReplyHeader {
     pub(crate) vhost: String,
     pub(crate) address: String,
     pub(crate) properties: Vec<u8>,
 }
 
-impl Head {
+impl ReplyHeader {
     fn encode(&self) -> Option<Vec<u8>> {
         let archive = rkyv::to_bytes::<rancor::Error>(self)
             .inspect_err(|error| tracing::error!(%error, "a direct reply could not be encoded"))
             .ok()?;
-        Some([&[MARK], &archive[..]].concat())
+        Some([&[REPLY_TAG], &archive[..]].concat())
     }
 
-    fn decode(head: &[u8]) -> Result<Self, Malformed> {
+    fn decode(head: &[u8]) -> Result<Self, MalformedFrame> {
         let archive = head.get(1..).unwrap_or_default();
         Ok(rkyv::from_bytes::<Self, rancor::Error>(archive)?)
     }
@@ -59,7 +59,7 @@ impl Head {
 pub(crate) struct Recipient {
     pub(crate) vhost: String,
     pub(crate) consumer: u32,
-    pub(crate) inbox: mpsc::UnboundedSender<Inbox>,
+    pub(crate) inbox: mpsc::UnboundedSender<InboxMessage>,
     /// Of all replies in that inbox.
     pub(crate) waiting_bytes: Arc<AtomicU64>,
 }
@@ -69,7 +69,7 @@ pub(crate) struct Recipient {
 pub(crate) struct Recipients(RwLock<HashMap<String, Arc<Recipient>>>);
 
 impl Recipients {
-    fn find(&self, head: &Head) -> Option<Arc<Recipient>> {
+    fn find(&self, head: &ReplyHeader) -> Option<Arc<Recipient>> {
         let all = self.0.read();
         all.get(&head.address)
             .filter(|r| r.vhost == head.vhost)
@@ -85,7 +85,7 @@ pub(crate) struct ReplyAddress {
 
 impl ReplyAddress {
     pub(crate) fn open(node: &Arc<Node>, recipient: Recipient) -> Result<Self, Refusal> {
-        if !all_understand(node) {
+        if !is_supported(node) {
             return Err(Refusal::precondition_failed(
                 "direct reply-to is available once all nodes of the cluster are upgraded",
             ));
@@ -110,7 +110,7 @@ impl Drop for ReplyAddress {
 #[derive(Debug)]
 pub(crate) struct DirectReply {
     pub(crate) consumer: u32,
-    pub(crate) head: Head,
+    pub(crate) head: ReplyHeader,
     pub(crate) body: Vec<u8>,
     bytes: u64,
     waiting_bytes: Arc<AtomicU64>,
@@ -121,7 +121,7 @@ impl Drop for DirectReply {
     fn drop(&mut self) {
         self.waiting_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         if let Some(node) = self.node.upgrade() {
-            node.alarms().account(self.bytes, 0);
+            node.alarms().account_memory(self.bytes, 0);
         }
     }
 }
@@ -137,11 +137,11 @@ pub(crate) fn parse(key: &[u8]) -> Option<(NodeId, &str)> {
 
 /// Sends a reply on its way. False if this node has dropped it for lack of room; a reply to nobody
 /// counts as sent.
-pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: Head, body: &[u8]) -> bool {
+pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: ReplyHeader, body: &[u8]) -> bool {
     if to == node.id() {
-        return hand_over(node, head, body);
+        return deliver_locally(node, head, body);
     }
-    let (Some(transport), Some(head)) = (links(node), head.encode()) else {
+    let (Some(transport), Some(head)) = (transport_if_supported(node), head.encode()) else {
         return false;
     };
     if transport.queued_bytes(to, TrafficClass::Publish) as u64 >= WAITING_BYTES_MAX {
@@ -157,11 +157,11 @@ pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: Head, body: &[u8]) -> boo
 }
 
 /// Whether an address has its consumer, at whichever node.
-pub(crate) async fn lives(node: &Node, vhost: &str, address: &str) -> bool {
+pub(crate) async fn address_exists(node: &Node, vhost: &str, address: &str) -> bool {
     let Some((at, _)) = parse(address.as_bytes()) else {
         return false;
     };
-    let head = Head {
+    let head = ReplyHeader {
         vhost: vhost.to_owned(),
         address: address.to_owned(),
         properties: Vec::new(),
@@ -169,39 +169,42 @@ pub(crate) async fn lives(node: &Node, vhost: &str, address: &str) -> bool {
     if at == node.id() {
         return node.recipients().find(&head).is_some();
     }
-    let (Some(transport), Some(head)) = (links(node), head.encode()) else {
+    let (Some(transport), Some(head)) = (transport_if_supported(node), head.encode()) else {
         return false;
     };
-    let asked = transport.request(
+    let pending = transport.request(
         at,
         TrafficClass::Publish,
-        Frame::of_head(head),
-        ANSWER_DEADLINE,
+        Frame::from_head(head),
+        LOOKUP_TIMEOUT,
     );
-    asked.await.is_ok_and(|answer| answer.head == LIVES)
+    pending
+        .await
+        .is_ok_and(|response| response.head == ADDRESS_EXISTS)
 }
 
 /// Whether a peer's frame in the traffic class publish is for this module.
-pub(crate) fn is_marked(frame: &Frame) -> bool {
-    frame.head.first() == Some(&MARK)
+pub(crate) fn is_reply_frame(frame: &Frame) -> bool {
+    frame.head.first() == Some(&REPLY_TAG)
 }
 
 /// A peer's [`send`].
-pub(crate) fn receive(node: &Arc<Node>, frame: &Frame) -> Result<(), Malformed> {
-    hand_over(node, Head::decode(&frame.head)?, &frame.bulk);
+pub(crate) fn receive(node: &Arc<Node>, frame: &Frame) -> Result<(), MalformedFrame> {
+    deliver_locally(node, ReplyHeader::decode(&frame.head)?, &frame.bulk);
     if planted!(RepliesDoubled) {
-        hand_over(node, Head::decode(&frame.head)?, &frame.bulk);
+        deliver_locally(node, ReplyHeader::decode(&frame.head)?, &frame.bulk);
     }
     Ok(())
 }
 
-/// A peer's [`lives`].
-pub(crate) fn answer(node: &Node, frame: &Frame, to: ReplyTo) {
-    let lives = Head::decode(&frame.head).is_ok_and(|head| node.recipients().find(&head).is_some());
-    to.send(Frame::of_head(if lives { LIVES } else { &[] }));
+/// A peer's [`address_exists`].
+pub(crate) fn handle_lookup(node: &Node, frame: &Frame, to: ReplyTo) {
+    let exists =
+        ReplyHeader::decode(&frame.head).is_ok_and(|head| node.recipients().find(&head).is_some());
+    to.send(Frame::from_head(if exists { ADDRESS_EXISTS } else { &[] }));
 }
 
-fn hand_over(node: &Arc<Node>, head: Head, body: &[u8]) -> bool {
+fn deliver_locally(node: &Arc<Node>, head: ReplyHeader, body: &[u8]) -> bool {
     let Some(recipient) = node.recipients().find(&head) else {
         return true;
     };
@@ -212,9 +215,9 @@ fn hand_over(node: &Arc<Node>, head: Head, body: &[u8]) -> bool {
         );
         return false;
     }
-    let bytes = (head.properties.len() + body.len() + BYTES_A_REPLY) as u64;
+    let bytes = (head.properties.len() + body.len() + REPLY_OVERHEAD) as u64;
     recipient.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-    node.alarms().account(0, bytes);
+    node.alarms().account_memory(0, bytes);
     let reply = DirectReply {
         consumer: recipient.consumer,
         head,
@@ -225,32 +228,34 @@ fn hand_over(node: &Arc<Node>, head: Head, body: &[u8]) -> bool {
         node: Arc::downgrade(node),
     };
     // The session may have ended just now.
-    let _ = recipient.inbox.send(Inbox::DirectReply(Box::new(reply)));
+    let _ = recipient
+        .inbox
+        .send(InboxMessage::DirectReply(Box::new(reply)));
     true
 }
 
-fn all_understand(node: &Node) -> bool {
-    node.metadata().table().level() >= Level::DIRECT_REPLIES
+fn is_supported(node: &Node) -> bool {
+    node.metadata().table().level() >= FeatureLevel::DIRECT_REPLIES
 }
 
-fn links(node: &Node) -> Option<&Transport> {
-    node.transport().filter(|_| all_understand(node))
+fn transport_if_supported(node: &Node) -> Option<&Transport> {
+    node.transport().filter(|_| is_supported(node))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{start, start_knowing};
+    use crate::testing::{start, start_at_level};
 
-    fn head(vhost: &str, address: &str) -> Head {
-        Head {
+    fn head(vhost: &str, address: &str) -> ReplyHeader {
+        ReplyHeader {
             vhost: vhost.into(),
             address: address.into(),
             properties: vec![0, 0],
         }
     }
 
-    fn recipient() -> (Recipient, mpsc::UnboundedReceiver<Inbox>) {
+    fn recipient() -> (Recipient, mpsc::UnboundedReceiver<InboxMessage>) {
         let (inbox, mail) = mpsc::unbounded_channel();
         let recipient = Recipient {
             vhost: "/".into(),
@@ -262,17 +267,17 @@ mod tests {
     }
 
     #[test]
-    fn a_head_keeps_its_bytes() {
+    fn reply_header_encoding_is_stable() {
         let golden = b"\xfe\0\0/\xff\xff\xff\xff\xff\xff\xffa\xff\xff\xff\xff\xff\xff\xff\xee\xff\xff\xff\x02\0\0\0";
         assert_eq!(head("/", "a").encode().unwrap(), golden);
-        assert_eq!(Head::decode(golden).unwrap(), head("/", "a"));
+        assert_eq!(ReplyHeader::decode(golden).unwrap(), head("/", "a"));
         for end in 0..golden.len() {
-            assert!(Head::decode(&golden[..end]).is_err(), "{end}");
+            assert!(ReplyHeader::decode(&golden[..end]).is_err(), "{end}");
         }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn replies_that_nobody_reads_are_bounded_and_counted() {
+    async fn unread_replies_are_bounded_and_count_as_memory() {
         let (node, (recipient, mut mail)) = (start().await, recipient());
         let address = ReplyAddress::open(&node, recipient).unwrap();
         let body = vec![0; 1 << 20];
@@ -286,8 +291,8 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_cluster_with_older_nodes_has_no_addresses() {
-        let node = start_knowing(Level(2)).await;
+    async fn direct_reply_is_refused_below_its_feature_level() {
+        let node = start_at_level(FeatureLevel(2)).await;
         let refusal = ReplyAddress::open(&node, recipient().0).err().unwrap();
         assert!(refusal.text.contains("upgraded"), "{refusal:?}");
         assert!(!send(&node, NodeId(1), head("/", "a"), b""));

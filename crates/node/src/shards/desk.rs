@@ -1,7 +1,7 @@
 //! The notes that wait for the placer: other nodes' words, and what it has found out itself.
 
-use crate::shards::older_data::Remedy;
-use crate::wire::LastLog;
+use crate::shards::older_data::RecoveryAction;
+use crate::wire::LastLogIndex;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -11,53 +11,57 @@ use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
 
 /// Leadership goes to a node that has asked for it within this time.
-const WANTED_WITHIN: Duration = Duration::from_secs(1);
+const LEADERSHIP_REQUEST_TTL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(crate) struct Desk {
-    bell: Notify,
+pub(crate) struct PlacerInbox {
+    notify: Notify,
     /// The node that wants to lead a shard which this node leads, and when it said so last.
-    wants: Mutex<BTreeMap<ShardId, (NodeId, Instant)>>,
+    leadership_requests: Mutex<BTreeMap<ShardId, (NodeId, Instant)>>,
     /// Shards whose leaders have said that this node's replica is no member any more, with what its
     /// log was then.
-    released: Mutex<BTreeMap<ShardId, LastLog>>,
+    removals: Mutex<BTreeMap<ShardId, LastLogIndex>>,
     /// Replicas in the storage that are not open yet; none until the placer has looked.
     pub(crate) unopened: Mutex<Option<usize>>,
     /// The remedy for data that is older than it was. A process has one.
-    pub(crate) remedy: OnceLock<Remedy>,
+    pub(crate) recovery_action: OnceLock<RecoveryAction>,
 }
 
-impl Desk {
+impl PlacerInbox {
     /// Has the placer look around.
     pub(crate) fn wake(&self) {
-        self.bell.notify_one();
+        self.notify.notify_one();
     }
 
     pub(super) async fn woken(&self) {
-        self.bell.notified().await;
+        self.notify.notified().await;
     }
 
-    pub(crate) fn note_want(&self, shard: ShardId, node: NodeId) {
-        self.wants.lock().insert(shard, (node, Instant::now()));
+    pub(crate) fn record_leadership_request(&self, shard: ShardId, node: NodeId) {
+        self.leadership_requests
+            .lock()
+            .insert(shard, (node, Instant::now()));
         self.wake();
     }
 
     /// This node has just begun to lead a shard: earlier wants do not count.
-    pub(crate) fn forget_wants(&self, shard: ShardId) {
-        self.wants.lock().remove(&shard);
+    pub(crate) fn clear_leadership_request(&self, shard: ShardId) {
+        self.leadership_requests.lock().remove(&shard);
     }
 
-    pub(super) fn is_wanted_by(&self, shard: ShardId, node: NodeId) -> bool {
-        let want = self.wants.lock().get(&shard).copied();
-        want.is_some_and(|(who, at)| who == node && at.elapsed() <= WANTED_WITHIN)
+    pub(super) fn is_leadership_requested_by(&self, shard: ShardId, node: NodeId) -> bool {
+        let request = self.leadership_requests.lock().get(&shard).copied();
+        request.is_some_and(|(requester, at)| {
+            requester == node && at.elapsed() <= LEADERSHIP_REQUEST_TTL
+        })
     }
 
-    pub(crate) fn note_released(&self, shard: ShardId, last_log: LastLog) {
-        self.released.lock().insert(shard, last_log);
+    pub(crate) fn record_removal(&self, shard: ShardId, last_log: LastLogIndex) {
+        self.removals.lock().insert(shard, last_log);
         self.wake();
     }
 
-    pub(super) fn take_released(&self) -> BTreeMap<ShardId, LastLog> {
-        std::mem::take(&mut *self.released.lock())
+    pub(super) fn take_removals(&self) -> BTreeMap<ShardId, LastLogIndex> {
+        std::mem::take(&mut *self.removals.lock())
     }
 }

@@ -1,30 +1,31 @@
 //! The lag of a shard's replicas, which only its leader knows.
 
-use crate::node::inquiry::Inquiry;
-use crate::shards::Placement;
+use crate::node::inquiry::AdminRequest;
+use crate::shards::PlacementView;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{Level, ShardId};
+use warren_model::{FeatureLevel, ShardId};
 
 /// Entries of the leader's log that each replica lacks, by the name of its node.
 type Lags = BTreeMap<String, u64>;
 
-impl Placement<'_> {
+impl PlacementView<'_> {
     /// Asks a shard's leader for the entries that each replica lacks, by the name of its node.
     /// None if no leader answers.
-    pub async fn lags(self, shard: ShardId, deadline: Duration) -> Option<Lags> {
+    pub async fn lags(self, shard: ShardId, timeout: Duration) -> Option<Lags> {
         let leader = self.node.leaders().get(shard)?.node;
-        if leader != self.node.id() && self.node.metadata().table().level() < Level::HISTORY {
+        if leader != self.node.id() && self.node.metadata().table().level() < FeatureLevel::HISTORY
+        {
             return None;
         }
-        let question = Inquiry::Lags { shard: shard.0 };
+        let request = AdminRequest::Lags { shard: shard.0 };
         self.node
-            .ask(leader, &question, Instant::now() + deadline)
+            .admin_request(leader, &request, Instant::now() + timeout)
             .await
     }
 
-    pub(crate) fn own_lags(self, shard: ShardId) -> Lags {
+    pub(crate) fn local_lags(self, shard: ShardId) -> Lags {
         let Some(status) = self.node.shard_status(shard) else {
             return Lags::new();
         };

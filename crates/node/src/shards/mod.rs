@@ -1,7 +1,7 @@
 //! The placement of shards: the way from where replicas and leaders are to where they should be.
 //!
-//! Flow: [`placer`] opens, closes and hands over groups to follow the ring, and takes the other
-//! nodes' word from its [`desk`]. The other files answer how far that has come.
+//! Flow: [`placer_inbox`] opens, closes and hands over groups to follow the ring, and takes the other
+//! nodes' word from its [`batcher`]. The other files answer how far that has come.
 
 pub(crate) mod desk;
 pub(crate) mod hand_over;
@@ -16,6 +16,6 @@ use std::sync::Arc;
 
 /// A node's view of where replicas are, and of who can be done without.
 #[derive(Clone, Copy)]
-pub struct Placement<'a> {
+pub struct PlacementView<'a> {
     pub(crate) node: &'a Arc<Node>,
 }

@@ -2,7 +2,7 @@
 //!
 //! The ring changes at once, placements with it, and replicas follow at their pace. Only a shard's leader knows who votes by now and who has caught up.
 
-use crate::shards::Placement;
+use crate::shards::PlacementView;
 use crate::shards::placer::{has_caught_up, wanted_replicas};
 use serde::{Deserialize, Serialize};
 use warren_consensus::ShardStatus;
@@ -20,20 +20,20 @@ pub struct ReplicaMove {
     pub arrives: bool,
 }
 
-impl Placement<'_> {
+impl PlacementView<'_> {
     /// Those of the shards that this node leads. One on a node that is down is on no way: it waits for its node.
     pub(crate) fn replica_moves(self) -> Vec<ReplicaMove> {
         let table = self.node.metadata().table().read();
-        let owners = self.node.owners(&table);
-        let is_up = |node: &NodeId| table.node(*node).is_some_and(|known| known.up);
+        let assignment = self.node.assignment(&table);
+        let is_up = |node: &NodeId| table.node(*node).is_some_and(|record| record.up);
         let mut all = Vec::new();
-        for (shard, _) in self.node.leaders().of(self.node.id()) {
+        for (shard, _) in self.node.leaders().led_by(self.node.id()) {
             let Some(status) = self.node.shards().status(shard) else {
                 continue;
             };
-            let wanted = wanted_replicas(&table, &owners, shard);
-            let on_their_way = moves(&status, self.node.id(), &wanted);
-            let moves = on_their_way.filter(|(node, arrives)| !arrives || is_up(node));
+            let wanted = wanted_replicas(&table, &assignment, shard);
+            let pending = moves(&status, self.node.id(), &wanted);
+            let moves = pending.filter(|(node, arrives)| !arrives || is_up(node));
             all.extend(moves.map(|(node, arrives)| ReplicaMove {
                 shard: shard.0,
                 node: node.0,
@@ -67,7 +67,7 @@ mod tests {
     use crate::shards::quorum_critical;
 
     #[test]
-    fn a_replica_is_on_its_way_until_its_vote_counts_and_it_has_everything() {
+    fn move_is_pending_until_replica_votes_and_has_caught_up() {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
         let status = |sets: &[&[u64]], learners: &[u64], behind: u64| {
             let mut voters: Vec<NodeId> = sets.iter().flat_map(|set| nodes(set)).collect();

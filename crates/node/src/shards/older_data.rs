@@ -6,106 +6,111 @@
 //! other. But the other one has everything that was ever confirmed, so there the node takes part
 //! with what it has.
 
-use crate::node::inquiry::{Inquiry, Observed};
+use crate::node::inquiry::{AdminRequest, NodeResponses};
 use crate::node::{Node, store_incarnation};
-use crate::shards::Placement;
-use crate::shards::quorum_critical::Spared;
+use crate::shards::PlacementView;
+use crate::shards::quorum_critical::QuorumReport;
 use futures::future::join_all;
 use std::sync::Weak;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use warren_consensus::Standing;
+use warren_consensus::RollbackStatus;
 use warren_model::Incarnation;
 
-const LOOK_AFTER: Duration = Duration::from_millis(250);
-const ANSWERS_DEADLINE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For so long the others must have needed this node: an election takes less.
 const NEEDED_FOR: Duration = Duration::from_secs(5);
 
 /// The action required of the program that runs a node with older data.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Remedy {
+pub enum RecoveryAction {
     /// The others have everything: set the data aside, and start without any.
-    SetAside,
+    Quarantine,
     /// Start again with the same data.
-    StartAgain,
+    Restart,
 }
 
 /// Waits until a node's data turns out to be older than it was, and then until something can be
 /// done about it.
-pub(crate) async fn tend(node: Weak<Node>, mut standings: watch::Receiver<Standing>) {
+pub(crate) async fn watch_for_rollback(
+    node: Weak<Node>,
+    mut statuses: watch::Receiver<RollbackStatus>,
+) {
     // The node may end before that.
-    let older = standings.wait_for(|standing| matches!(standing, Standing::Older { .. }));
-    let Ok(Standing::Older { late }) = older.await.map(|standing| *standing) else {
+    let older = statuses.wait_for(|status| matches!(status, RollbackStatus::RolledBack { .. }));
+    let Ok(RollbackStatus::RolledBack { late }) = older.await.map(|status| *status) else {
         return;
     };
     let Some(node) = node.upgrade() else { return };
-    let prescribe = |remedy| {
-        node.placer.remedy.get_or_init(|| remedy);
+    let set_action = |action| {
+        node.placer_inbox.recovery_action.get_or_init(|| action);
     };
     if late {
         tracing::error!("the others know of later data of this node than it has: it starts again");
-        if let Err(error) = node.metadata().take_back_editions().await {
+        if let Err(error) = node.metadata().revert_generations().await {
             tracing::error!(%error, "that cannot be written down");
         }
-        return prescribe(Remedy::StartAgain);
+        return set_action(RecoveryAction::Restart);
     }
     tracing::error!(
         "this node's data is older than it was, as if a copy of it had been put back: it takes part in nothing, and is given everything anew once the others have all of it"
     );
     let mut needed_since = None;
     while !node.is_stopping() {
-        match node.placement().need_of_older_data().await {
-            Need::None => return prescribe(Remedy::SetAside),
-            Need::Lasting => {
+        match node.placement().query_dependence().await {
+            Dependence::None => return set_action(RecoveryAction::Quarantine),
+            Dependence::Permanent => {
                 let since = *needed_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= NEEDED_FOR && node.placement().accept_loss().await {
-                    return prescribe(Remedy::StartAgain);
+                    return set_action(RecoveryAction::Restart);
                 }
             }
-            Need::Passing => needed_since = None,
+            Dependence::Temporary => needed_since = None,
         }
-        tokio::time::sleep(LOOK_AFTER).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Whether other nodes need what this one has.
-enum Need {
+enum Dependence {
     /// No group does.
     None,
     /// They may not once more of them are there, or have caught up.
-    Passing,
+    Temporary,
     /// They will for ever: there are two of them at most, with this one.
-    Lasting,
+    Permanent,
 }
 
-impl Placement<'_> {
-    async fn need_of_older_data(self) -> Need {
-        let until = Instant::now() + ANSWERS_DEADLINE;
-        let inquiry = &Inquiry::Without {
+impl PlacementView<'_> {
+    async fn query_dependence(self) -> Dependence {
+        let until = Instant::now() + RESPONSE_TIMEOUT;
+        let request = &AdminRequest::Without {
             node: self.node.id().0,
         };
         // Every linked node is asked: this node's table is as old as the rest.
-        let answers = self.node.linked().into_iter().map(|node| async move {
-            let spared: Option<Spared> = self.node.ask(node, inquiry, until).await;
-            Some((node, spared?))
+        let pending = self.node.linked_peers().into_iter().map(|node| async move {
+            let report: Option<QuorumReport> = self.node.admin_request(node, request, until).await;
+            Some((node, report?))
         });
-        let observed = Observed {
-            answers: join_all(answers).await.into_iter().flatten().collect(),
-            silent: Vec::new(),
+        let reports = NodeResponses {
+            responses: join_all(pending).await.into_iter().flatten().collect(),
+            unresponsive: Vec::new(),
         };
-        self.need_by(&observed)
+        self.dependence_from(&reports)
     }
 
-    fn need_by(self, observed: &Observed<Spared>) -> Need {
-        let said = || observed.answers.iter().map(|(_, spared)| spared);
-        if said().any(|spared| spared.routes) && self.in_need(observed).is_empty() {
-            Need::None
-        } else if said().next().is_some() && said().all(|spared| matches!(spared.voters, 1 | 2)) {
-            Need::Lasting
+    fn dependence_from(self, reports: &NodeResponses<QuorumReport>) -> Dependence {
+        let all_reports = || reports.responses.iter().map(|(_, report)| report);
+        if all_reports().any(|report| report.routes) && self.critical_shards(reports).is_empty() {
+            Dependence::None
+        } else if all_reports().next().is_some()
+            && all_reports().all(|report| matches!(report.voters, 1 | 2))
+        {
+            Dependence::Permanent
         } else {
-            Need::Passing
+            Dependence::Temporary
         }
     }
 

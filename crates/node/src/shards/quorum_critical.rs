@@ -6,9 +6,9 @@
 //! which only those may that have applied everything. A node that does not answer, or is of a
 //! release that does not know the question, is waited for.
 
-use crate::lanes::BACKED_WITHIN;
-use crate::node::inquiry::{Inquiry, Observed};
-use crate::shards::Placement;
+use crate::lanes::LEADER_LEASE;
+use crate::node::inquiry::{AdminRequest, NodeResponses};
+use crate::shards::PlacementView;
 use crate::shards::placer::has_caught_up;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -17,15 +17,15 @@ use tokio::time::Instant;
 use warren_consensus::ShardStatus;
 use warren_model::{NodeId, ShardId};
 
-const ANSWERS_DEADLINE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a shard may have no leader without anybody's hearing of it: an election takes less.
-const PATIENCE: Duration = Duration::from_millis(700);
-const LOOK_AFTER: Duration = Duration::from_millis(50);
+const LEADER_WAIT: Duration = Duration::from_millis(700);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A node's view of whether the others can do without a certain one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Spared {
+pub(crate) struct QuorumReport {
     /// Shards that the answering node leads, and that go on without that one.
     shards: BTreeSet<u16>,
     /// All shards that the answering node leads.
@@ -39,23 +39,23 @@ pub(crate) struct Spared {
 
 /// Shards that are not well without a certain node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct InNeed {
+pub struct CriticalShards {
     /// They have a leader, and would have no majority that has everything.
-    pub needing: BTreeSet<ShardId>,
+    pub losing_quorum: BTreeSet<ShardId>,
     /// Nobody leads them, with that node or without it.
     pub without_leader: BTreeSet<ShardId>,
 }
 
-impl InNeed {
+impl CriticalShards {
     pub(crate) fn is_empty(&self) -> bool {
-        self.needing.is_empty() && self.without_leader.is_empty()
+        self.losing_quorum.is_empty() && self.without_leader.is_empty()
     }
 }
 
-impl Placement<'_> {
+impl PlacementView<'_> {
     /// Whether all other nodes are up and linked, and every group has a majority without this one that has everything. False where that cannot be known.
-    pub async fn others_can_go_on(self) -> bool {
-        let linked = self.node.linked();
+    pub async fn has_quorum_without_self(self) -> bool {
+        let linked = self.node.linked_peers();
         {
             let table = self.node.metadata().table().read();
             let mut others = table.nodes().filter(|n| n.id != self.node.id());
@@ -64,76 +64,86 @@ impl Placement<'_> {
             }
         }
         let me = self.node.id();
-        let observed = self.spared(me).await;
-        let in_need = self.in_need(&observed);
+        let reports = self.collect_quorum_reports(me).await;
+        let critical = self.critical_shards(&reports);
         let members = self.node.metadata().status().members;
         let voters = members.iter().filter(|member| member.voter);
         let routing = voters.clone().filter(|voter| {
-            let spared = observed.of(voter.node).filter(|_| voter.node != me);
-            spared.is_some_and(|spared| spared.routes)
+            let report = reports.get(voter.node).filter(|_| voter.node != me);
+            report.is_some_and(|report| report.routes)
         });
-        in_need.is_empty() && routing.count() > voters.count() / 2
+        critical.is_empty() && routing.count() > voters.count() / 2
     }
 
     /// Shards that could not do without a node, by their leaders' word. One that changes hands is waited for.
-    pub async fn shards_in_need_of(self, node: NodeId) -> InNeed {
-        let until = Instant::now() + PATIENCE;
+    pub async fn shards_depending_on(self, node: NodeId) -> CriticalShards {
+        let until = Instant::now() + LEADER_WAIT;
         loop {
-            let observed = self.spared(node).await;
-            let found = self.in_need(&observed);
+            let reports = self.collect_quorum_reports(node).await;
+            let found = self.critical_shards(&reports);
             // A node that does not answer has been waited for already.
-            let is_final = found.without_leader.is_empty() || !observed.silent.is_empty();
+            let is_final = found.without_leader.is_empty() || !reports.unresponsive.is_empty();
             if is_final || Instant::now() >= until {
                 return found;
             }
-            tokio::time::sleep(LOOK_AFTER).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// All nodes' views of whether the cluster can do without one.
-    async fn spared(self, gone: NodeId) -> Observed<Spared> {
-        let until = Instant::now() + ANSWERS_DEADLINE;
-        let question = &Inquiry::Without { node: gone.0 };
+    async fn collect_quorum_reports(self, gone: NodeId) -> NodeResponses<QuorumReport> {
+        let until = Instant::now() + RESPONSE_TIMEOUT;
+        let request = &AdminRequest::Without { node: gone.0 };
         self.node
-            .of_all(|node| async move { self.node.ask::<Spared>(node, question, until).await })
+            .request_all(|node| async move {
+                self.node
+                    .admin_request::<QuorumReport>(node, request, until)
+                    .await
+            })
             .await
     }
 
-    pub(crate) fn in_need(self, observed: &Observed<Spared>) -> InNeed {
-        let said = |of: fn(&Spared) -> &BTreeSet<u16>| -> BTreeSet<u16> {
-            let answers = observed.answers.iter();
-            answers.flat_map(|(_, s)| of(s)).copied().collect()
+    pub(crate) fn critical_shards(self, reports: &NodeResponses<QuorumReport>) -> CriticalShards {
+        let union_of = |field: fn(&QuorumReport) -> &BTreeSet<u16>| -> BTreeSet<u16> {
+            let responses = reports.responses.iter();
+            responses.flat_map(|(_, s)| field(s)).copied().collect()
         };
-        let (well, led) = (said(|s| &s.shards), said(|s| &s.led));
+        let (safe, led) = (union_of(|s| &s.shards), union_of(|s| &s.led));
         let table = self.node.metadata().table().read();
         let all = table.cluster().map_or(0, |(_, shards)| shards);
         let placed = (0..all).filter(|s| table.placement(ShardId(*s)).is_some());
-        let (needing, without_leader) = placed
-            .filter(|shard| !well.contains(shard))
+        let (losing_quorum, without_leader) = placed
+            .filter(|shard| !safe.contains(shard))
             .map(ShardId)
             .partition(|shard| led.contains(&shard.0));
-        InNeed {
-            needing,
+        CriticalShards {
+            losing_quorum,
             without_leader,
         }
     }
 
     /// This node's view of whether the cluster can do without `gone`.
-    pub(crate) fn spares(self, gone: NodeId) -> Spared {
-        let linked = self.node.linked();
-        let is_here = |node: NodeId| node == self.node.id() || linked.contains(&node);
-        let led = self.node.leaders().of(self.node.id()).into_iter();
+    pub(crate) fn local_quorum_report(self, gone: NodeId) -> QuorumReport {
+        let linked = self.node.linked_peers();
+        let is_reachable = |node: NodeId| node == self.node.id() || linked.contains(&node);
+        let led = self.node.leaders().led_by(self.node.id()).into_iter();
         let led = led.map(|(shard, _)| shard);
         let led: Vec<ShardId> = led
-            .filter(|shard| self.node.shards().backed_within(*shard, BACKED_WITHIN))
+            .filter(|shard| self.node.shards().has_leader_lease(*shard, LEADER_LEASE))
             .collect();
-        let goes_on = |shard: &&ShardId| {
+        let keeps_quorum = |shard: &&ShardId| {
             let status = self.node.shards().status(**shard);
-            status.is_some_and(|status| goes_on_without(&status, self.node.id(), gone, is_here))
+            status.is_some_and(|status| {
+                has_quorum_without(&status, self.node.id(), gone, is_reachable)
+            })
         };
         let members = self.node.metadata().status().members.into_iter();
-        Spared {
-            shards: led.iter().filter(goes_on).map(|shard| shard.0).collect(),
+        QuorumReport {
+            shards: led
+                .iter()
+                .filter(keeps_quorum)
+                .map(|shard| shard.0)
+                .collect(),
             led: led.iter().map(|shard| shard.0).collect(),
             routes: self.node.metadata().may_route() && !self.node.is_stopping(),
             voters: members.filter(|member| member.voter).count(),
@@ -142,14 +152,16 @@ impl Placement<'_> {
 }
 
 /// Whether a shard has a majority that is here and has caught up without one of its replicas, by its leader's status.
-fn goes_on_without(
+fn has_quorum_without(
     status: &ShardStatus,
     leader: NodeId,
     gone: NodeId,
-    is_here: impl Fn(NodeId) -> bool,
+    is_reachable: impl Fn(NodeId) -> bool,
 ) -> bool {
     let counts = |node: &&NodeId| {
-        **node != gone && is_here(**node) && (**node == leader || has_caught_up(status, **node))
+        **node != gone
+            && is_reachable(**node)
+            && (**node == leader || has_caught_up(status, **node))
     };
     let mut sets = status.voter_sets.iter();
     sets.all(|set| set.iter().filter(counts).count() > set.len() / 2)
@@ -188,27 +200,36 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_majority_must_have_everything_without_the_node() {
-        let goes_on =
-            |status: &ShardStatus, gone| goes_on_without(status, NodeId(1), NodeId(gone), |_| true);
+    fn quorum_requires_caught_up_majority_without_node() {
+        let keeps_quorum = |status: &ShardStatus, gone| {
+            has_quorum_without(status, NodeId(1), NodeId(gone), |_| true)
+        };
         let all = status(9_000, &[(2, Some(9_000)), (3, Some(8_990))]);
-        assert!([1, 2, 3, 7].into_iter().all(|gone| goes_on(&all, gone)));
-        assert!(!goes_on_without(&all, NodeId(1), NodeId(2), |node| node != NodeId(3)));
+        assert!(
+            [1, 2, 3, 7]
+                .into_iter()
+                .all(|gone| keeps_quorum(&all, gone))
+        );
+        assert!(!has_quorum_without(&all, NodeId(1), NodeId(2), |node| node != NodeId(3)));
         // The third one was just started again.
         for behind in [None, Some(100)] {
             let status = status(9_000, &[(2, Some(9_000)), (3, behind)]);
-            assert!(goes_on(&status, 3) && !goes_on(&status, 2) && !goes_on(&status, 1));
+            assert!(
+                keeps_quorum(&status, 3) && !keeps_quorum(&status, 2) && !keeps_quorum(&status, 1)
+            );
         }
         // The second one is new: as long as that is not committed, the other two are needed.
         let joining = ShardStatus {
             voter_sets: vec![vec![NodeId(1), NodeId(3)], all.voters.clone()],
             ..all
         };
-        assert!(goes_on(&joining, 2) && !goes_on(&joining, 3) && goes_on(&joining, 7));
+        assert!(
+            keeps_quorum(&joining, 2) && !keeps_quorum(&joining, 3) && keeps_quorum(&joining, 7)
+        );
         let two = status(10, &[(2, Some(10))]);
-        assert!(!goes_on(&two, 2), "one of two is no majority");
+        assert!(!keeps_quorum(&two, 2), "one of two is no majority");
         let five = [(2, Some(10)), (3, Some(10)), (4, None), (5, Some(10))];
         let five = status(9_000, &five.map(|(node, at)| (node, at.map(|at| at * 900))));
-        assert!(goes_on(&five, 5) && goes_on(&five, 4));
+        assert!(keeps_quorum(&five, 5) && keeps_quorum(&five, 4));
     }
 }

@@ -64,7 +64,7 @@ fn their_value(value: Value<'_>) -> AMQPValue {
 }
 
 /// The same method in the other codec's types, field by field.
-fn theirs(method: &Method<'_>) -> AMQPClass {
+fn their_method(method: &Method<'_>) -> AMQPClass {
     match *method {
         Method::ConnectionStart(_)
         | Method::ConnectionStartOk(_)
@@ -448,12 +448,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn every_method_means_the_same_to_both(parts in common_parts(), channel: u16) {
+    fn every_method_matches_reference_codec(parts in common_parts(), channel: u16) {
         let table = parts.table.to_bytes();
         for method in every_method(&parts, &table) {
             let mut ours = Vec::new();
             method.write(channel, &mut ours);
-            let expected = AMQPFrame::Method(channel, theirs(&method));
+            let expected = AMQPFrame::Method(channel, their_method(&method));
             prop_assert_eq!(&parse(&ours), &expected, "{}", method.name());
             let generated = generate(&expected);
             let frame = parse_frame(&generated, 0).unwrap().unwrap();
@@ -464,7 +464,7 @@ proptest! {
     }
 
     #[test]
-    fn contents_mean_the_same_to_both(parts in common_parts(), present: u16, body in vec(any::<u8>(), 1..100)) {
+    fn content_matches_reference_codec(parts in common_parts(), present: u16, body in vec(any::<u8>(), 1..100)) {
         let headers = parts.table.to_bytes();
         let on = |bit: u16| present & bit != 0;
         let [a, b, c] = [0, 1, 2].map(|i| ShortStr::new(&parts.shorts[i]).unwrap());

@@ -81,14 +81,14 @@ pub fn table(entries: &[u8]) {
             assert!(table.get(key).is_some());
         }
     }
-    assert_same_but_booleans(entries, &builder.into_bytes());
+    assert_equal_except_booleans(entries, &builder.into_bytes());
     let owned = table.to_owned_table().to_bytes();
-    assert_same_but_booleans(entries, &owned);
+    assert_equal_except_booleans(entries, &owned);
     assert!(Table::parse(&owned).is_ok());
 }
 
 /// Rebuilding keeps every byte, but that a boolean of 2 to 255 becomes 1.
-fn assert_same_but_booleans(original: &[u8], rebuilt: &[u8]) {
+fn assert_equal_except_booleans(original: &[u8], rebuilt: &[u8]) {
     assert_eq!(original.len(), rebuilt.len());
     for (before, after) in original.iter().zip(rebuilt) {
         assert!(before == after || (*before > 1 && *after == 1));

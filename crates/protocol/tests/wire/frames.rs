@@ -6,7 +6,7 @@ use warren_protocol::*;
 const ACK_FRAME: &[u8] = b"\x01\x00\x07\x00\x00\x00\x0d\x00\x3c\x00\x50\0\0\0\0\0\0\0\x2a\x01\xce";
 
 #[test]
-fn a_method_frame() {
+fn method_frame_round_trips() {
     let frame = parse_frame(ACK_FRAME, 4096).unwrap().unwrap();
     assert_eq!(
         (frame.kind, frame.channel, frame.wire_len()),
@@ -23,7 +23,7 @@ fn a_method_frame() {
 }
 
 #[test]
-fn a_heartbeat_is_eight_bytes_on_channel_0() {
+fn heartbeat_is_eight_bytes_on_channel_0() {
     let mut out = Vec::new();
     write_heartbeat(&mut out);
     assert_eq!(out, b"\x08\0\0\0\0\0\0\xce");
@@ -33,7 +33,7 @@ fn a_heartbeat_is_eight_bytes_on_channel_0() {
 }
 
 #[test]
-fn part_of_a_frame_is_no_frame_yet() {
+fn incomplete_frame_parses_as_none() {
     for len in 0..ACK_FRAME.len() {
         assert_eq!(parse_frame(&ACK_FRAME[..len], 4096), Ok(None), "{len}");
     }
@@ -46,7 +46,7 @@ fn part_of_a_frame_is_no_frame_yet() {
 }
 
 #[test]
-fn an_unknown_type_is_refused_at_its_first_byte() {
+fn unknown_frame_type_is_refused_at_first_byte() {
     for junk in [&b"G"[..], b"GET / HTTP/1.1", b"AMQP\0\0\x09\x01", b"\x04"] {
         assert_eq!(
             parse_frame(junk, 4096),
@@ -56,7 +56,7 @@ fn an_unknown_type_is_refused_at_its_first_byte() {
 }
 
 #[test]
-fn a_wrong_end_octet_is_refused() {
+fn wrong_end_octet_is_refused() {
     let mut frame = ACK_FRAME.to_vec();
     *frame.last_mut().unwrap() = 0xcd;
     let error = parse_frame(&frame, 4096).unwrap_err();
@@ -65,7 +65,7 @@ fn a_wrong_end_octet_is_refused() {
 }
 
 #[test]
-fn the_size_is_checked_before_the_payload_arrives_with_eight_bytes_of_slack() {
+fn frame_size_is_checked_from_header_with_eight_bytes_of_slack() {
     let head = |size: u32| {
         let mut head = vec![FRAME_BODY, 0, 1];
         head.extend_from_slice(&size.to_be_bytes());
@@ -87,7 +87,7 @@ fn the_size_is_checked_before_the_payload_arrives_with_eight_bytes_of_slack() {
 }
 
 #[test]
-fn a_content_header() {
+fn content_header_is_parsed_and_validated() {
     let payload = b"\x00\x3c\0\0\0\0\0\0\0\0\x01\x00\x10\x00\x02";
     let header = parse_content_header(payload).unwrap();
     assert_eq!((header.class, header.body_size), (60, 256));
@@ -119,7 +119,7 @@ fn body_frames(wire: &[u8], limit: u32) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn bodies_are_cut_at_frame_max_and_empty_ones_have_no_frame() {
+fn body_is_split_at_frame_max_and_empty_body_has_no_frame() {
     for (size, frames) in [
         (0, 0),
         (1, 1),
@@ -142,7 +142,7 @@ fn bodies_are_cut_at_frame_max_and_empty_ones_have_no_frame() {
 }
 
 #[test]
-fn a_nonsensical_frame_max_still_ends() {
+fn tiny_frame_max_writes_one_byte_per_frame() {
     for frame_max in [1, 7, 8, 9] {
         let mut wire = Vec::new();
         write_content(&mut wire, 5, frame_max, 60, b"\0\0", b"abc");
@@ -151,7 +151,7 @@ fn a_nonsensical_frame_max_still_ends() {
 }
 
 #[test]
-fn an_empty_message_byte_by_byte() {
+fn empty_message_has_expected_bytes() {
     let mut wire = Vec::new();
     write_content(&mut wire, 5, 4096, 60, b"\x10\x00\x02", b"");
     assert_eq!(
@@ -161,7 +161,7 @@ fn an_empty_message_byte_by_byte() {
 }
 
 #[test]
-fn a_delivery_byte_by_byte() {
+fn delivery_has_expected_bytes() {
     let mut wire = Vec::new();
     write_deliver(
         &mut wire, 5, 4096, b"ct", 9, true, b"", b"key", b"\0\0", b"hi",
@@ -176,7 +176,7 @@ fn a_delivery_byte_by_byte() {
 }
 
 #[test]
-fn a_delivery_grows_the_buffer_once() {
+fn delivery_reserves_exact_capacity() {
     let body = vec![1; 10_000];
     let mut wire = Vec::new();
     write_deliver(
@@ -192,7 +192,7 @@ fn a_delivery_grows_the_buffer_once() {
 
 proptest! {
     #[test]
-    fn the_fast_delivery_equals_the_plain_one(
+    fn write_deliver_matches_generic_encoding(
         channel: u16, delivery_tag: u64, redelivered: bool,
         frame_max in prop_oneof![Just(0u32), 20u32..200, Just(4096)],
         tag in proptest::collection::vec(any::<u8>(), 0..=255),

@@ -100,7 +100,7 @@ fn mutate(bytes: &mut Vec<u8>, random: &mut Random) {
 }
 
 /// Makes the first frame's size and end fit again, so that mutations reach the decoders behind it.
-fn mend(bytes: &mut [u8]) {
+fn repair_framing(bytes: &mut [u8]) {
     if let Some(size) = bytes.len().checked_sub(FRAME_OVERHEAD) {
         bytes[3..7].copy_from_slice(&u32::try_from(size).unwrap().to_be_bytes());
         let last = bytes.len() - 1;
@@ -119,7 +119,7 @@ fn mutated_frames_never_panic() {
             mutate(&mut bytes, &mut random);
         }
         accepted += exercise::stream(&bytes, 4096);
-        mend(&mut bytes);
+        repair_framing(&mut bytes);
         accepted += exercise::stream(&bytes, 4096);
         let at = random.below(bytes.len());
         exercise::method(&bytes[at..]);

@@ -6,14 +6,14 @@ use warren_protocol::*;
 use crate::samples::{Parts, encoded, every_method, parts};
 
 /// Decodes, compares, and encodes back to the same bytes.
-fn same(bytes: &[u8], method: Method<'_>) {
+fn assert_encoding(bytes: &[u8], method: Method<'_>) {
     assert_eq!(Method::decode(bytes), Ok(method));
     assert_eq!(encoded(&method), bytes);
 }
 
 #[test]
 fn bits_share_an_octet_lowest_first() {
-    same(
+    assert_encoding(
         b"\x00\x32\x00\x0a\0\0\x01q\x0a\0\0\0\0",
         QueueDeclare {
             queue: "q".into(),
@@ -23,7 +23,7 @@ fn bits_share_an_octet_lowest_first() {
         }
         .into(),
     );
-    same(
+    assert_encoding(
         b"\x00\x28\x00\x0a\0\0\x01e\x05topic\x1a\0\0\0\x04\x01kt\x01",
         ExchangeDeclare {
             exchange: "e".into(),
@@ -36,7 +36,7 @@ fn bits_share_an_octet_lowest_first() {
         }
         .into(),
     );
-    same(
+    assert_encoding(
         b"\x00\x3c\x00\x78\0\0\0\0\0\0\x01\x00\x02",
         BasicNack {
             delivery_tag: 256,
@@ -52,10 +52,10 @@ fn reserved_fields_are_skipped_and_written_as_zero() {
     let open = Method::from(ConnectionOpen {
         virtual_host: "/".into(),
     });
-    same(b"\x00\x0a\x00\x28\x01/\x00\x00", open);
+    assert_encoding(b"\x00\x0a\x00\x28\x01/\x00\x00", open);
     let odd = b"\x00\x0a\x00\x28\x01/\x03abc\x01";
     assert_eq!(Method::decode(odd), Ok(open));
-    same(b"\x00\x14\x00\x0b\0\0\0\0", Method::ChannelOpenOk);
+    assert_encoding(b"\x00\x14\x00\x0b\0\0\0\0", Method::ChannelOpenOk);
     assert_eq!(
         Method::decode(b"\x00\x14\x00\x0b\0\0\0\x01x"),
         Ok(Method::ChannelOpenOk)
@@ -71,13 +71,13 @@ fn reserved_fields_are_skipped_and_written_as_zero() {
 }
 
 #[test]
-fn unbind_ok_of_exchanges_is_51() {
-    same(b"\x00\x28\x00\x33", Method::ExchangeUnbindOk);
+fn exchange_unbind_ok_has_method_id_51() {
+    assert_encoding(b"\x00\x28\x00\x33", Method::ExchangeUnbindOk);
     assert!(Method::decode(b"\x00\x28\x00\x29").is_err());
 }
 
 #[test]
-fn errors_say_what_and_carry_a_code() {
+fn decode_errors_name_field_and_reply_code() {
     let unknown = Method::decode(b"\x00\x3c\x00\xff").unwrap_err();
     assert_eq!(
         unknown,
@@ -147,7 +147,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn every_method_survives_the_trip_and_no_prefix_of_it_decodes(parts in parts()) {
+    fn every_method_round_trips_and_no_prefix_decodes(parts in parts()) {
         let table = parts.table.to_bytes();
         for method in every_method(&parts, &table) {
             let bytes = encoded(&method);

@@ -11,7 +11,7 @@ const ALL: &[u8] = b"\xff\xfc\
     \x02ct\x02ce\0\0\0\x03\x01kV\x02\x09\x02ci\x02rt\x0560000\x02mi\0\0\0\0\0\0\0\x07\x02ty\x02us\x02ap\x02cl";
 
 #[test]
-fn all_fourteen() {
+fn all_properties_round_trip() {
     let expected = Properties {
         content_type: Some("ct".into()),
         content_encoding: Some("ce".into()),
@@ -39,7 +39,7 @@ fn all_fourteen() {
 }
 
 #[test]
-fn none_at_all() {
+fn empty_property_list_needs_flags_word() {
     assert_eq!(Properties::parse(b"\0\0"), Ok(Properties::default()));
     assert_eq!(delivery_mode(b"\0\0"), None);
     assert!(Properties::parse(b"").is_err());
@@ -49,7 +49,7 @@ fn none_at_all() {
 }
 
 #[test]
-fn each_alone_has_its_flag() {
+fn each_property_sets_only_its_flag() {
     type Has = fn(PropertyFlags) -> bool;
     let text = b"\x01a".as_slice();
     let cases: [(u16, &[u8], Has); 14] = [
@@ -87,7 +87,7 @@ fn each_alone_has_its_flag() {
 }
 
 #[test]
-fn further_flag_words_are_skipped_and_what_they_announce_is_ignored() {
+fn extra_flags_words_and_unknown_properties_are_skipped() {
     let empty_words = b"\x10\x01\x00\x01\x00\x00\x02";
     let properties = Properties::parse(empty_words).unwrap();
     assert_eq!(properties.delivery_mode, Some(2));
@@ -116,7 +116,7 @@ fn further_flag_words_are_skipped_and_what_they_announce_is_ignored() {
 
 proptest! {
     #[test]
-    fn property_lists_survive_the_trip(parts in parts(), headers in owned_table(), present: u16, octets: [u8; 2]) {
+    fn property_lists_round_trip(parts in parts(), headers in owned_table(), present: u16, octets: [u8; 2]) {
         let headers = headers.to_bytes();
         let on = |bit: u16| present & bit != 0;
         let [a, b, c] = [0, 1, 2].map(|i| ShortStr::new(&parts.shorts[i]).unwrap());

@@ -78,7 +78,7 @@ fn full_table() -> Vec<u8> {
 }
 
 #[test]
-fn every_type_reads_as_it_should() {
+fn every_field_type_round_trips() {
     for (bytes, expected) in every_type() {
         let mut entries = b"\x03key".to_vec();
         entries.extend_from_slice(bytes);
@@ -135,7 +135,7 @@ fn all_types_pass_through_methods_and_properties_unchanged() {
 }
 
 #[test]
-fn odd_booleans_and_nans_keep_their_bytes() {
+fn non_canonical_booleans_and_nans_keep_their_bytes() {
     let entries = b"\x01at\x07\x01bf\x7f\xa0\0\x01";
     let table = Table::parse(entries).unwrap();
     assert_eq!(table.get("a"), Some(Value::Bool(true)));
@@ -144,7 +144,7 @@ fn odd_booleans_and_nans_keep_their_bytes() {
 }
 
 #[test]
-fn integers_are_one_class_and_types_have_rabbitmqs_names() {
+fn integer_types_convert_and_type_names_match_rabbitmq() {
     let names: Vec<_> = every_type()
         .iter()
         .map(|(_, value)| value.type_name())
@@ -180,7 +180,7 @@ fn integers_are_one_class_and_types_have_rabbitmqs_names() {
 }
 
 #[test]
-fn types_outside_the_dialect_are_refused() {
+fn unknown_field_types_are_refused() {
     for tag in 0..=u8::MAX {
         let entries = [1, b'k', tag, 0, 0, 0, 0, 0, 0, 0, 0];
         let known = b"tbBsuIilLfdDSATFVx".contains(&tag);
@@ -222,7 +222,7 @@ fn nesting_is_bounded() {
 }
 
 #[test]
-fn a_nested_length_may_not_leave_its_container() {
+fn nested_length_cannot_exceed_container() {
     // The inner table claims one byte more than the outer one has.
     assert!(Table::parse(b"\x01kF\0\0\0\x03\x01at\x01").is_err());
     // The inner one ends inside its value, though the outer one has the bytes.
@@ -250,7 +250,7 @@ fn builders_agree() {
 
 proptest! {
     #[test]
-    fn tables_survive_the_trip(owned in owned_table()) {
+    fn tables_round_trip(owned in owned_table()) {
         let bytes = owned.to_bytes();
         let table = Table::parse(&bytes).unwrap();
         prop_assert_eq!(table.to_owned_table(), owned);

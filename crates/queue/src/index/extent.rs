@@ -8,7 +8,7 @@ const STORED_MAX: u64 = 4096;
 
 /// Where an extent's messages lie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Location {
+pub enum ExtentLocation {
     /// In an entry of the log.
     Entry {
         /// Index of the entry.
@@ -30,21 +30,21 @@ pub struct Extent {
     /// How many there were at the beginning.
     pub count: u32,
     /// Where they lie.
-    pub location: Location,
+    pub location: ExtentLocation,
     /// The facts that a leader needs of them without reading them.
-    pub traits: Traits,
+    pub summary: ExtentSummary,
     /// Record bytes of all of them.
     pub(super) bytes: u64,
     pub(super) live: u32,
     /// How many at the beginning are gone.
     pub(super) prefix: u32,
     /// Which of the others are gone; empty if none.
-    pub(super) gone: Vec<u64>,
+    pub(super) removed: Vec<u64>,
 }
 
 /// Facts about an extent's messages that are known without their records. None, before level 3.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Traits {
+pub struct ExtentSummary {
     /// When the first one arrived. In an entry all did then; in the store each has its own time.
     pub arrived_ms: u64,
     /// Body bytes of all that there were at the beginning.
@@ -53,7 +53,7 @@ pub struct Traits {
     pub(super) priorities: SmallVec<[Option<u8>; 4]>,
 }
 
-impl Traits {
+impl ExtentSummary {
     /// Messages that arrive at this time.
     pub fn at(arrived_ms: u64) -> Self {
         Self {
@@ -71,7 +71,7 @@ impl Traits {
 
     /// The `n`th message, which is behind all that were noted, has this priority.
     #[inline]
-    pub fn note_priority(&mut self, n: u32, priority: Option<u8>) {
+    pub fn record_priority(&mut self, n: u32, priority: Option<u8>) {
         let before = self.priority(n);
         if before != priority {
             self.priorities.resize(n as usize, before);
@@ -81,36 +81,36 @@ impl Traits {
 }
 
 impl Extent {
-    pub(super) fn new(first: u64, count: u32, bytes: u64, location: Location) -> Self {
+    pub(super) fn new(first: u64, count: u32, bytes: u64, location: ExtentLocation) -> Self {
         Self {
             first,
             count,
             location,
-            traits: Traits::default(),
+            summary: ExtentSummary::default(),
             bytes,
             live: count,
             prefix: 0,
-            gone: Vec::new(),
+            removed: Vec::new(),
         }
     }
 
     /// Calls `each` with the positions that are still there and their priority, in order.
-    pub fn each_run(&self, mut each: impl FnMut(Range<u64>, Option<u8>)) {
-        if self.gone.is_empty() && self.traits.priorities.len() <= 1 {
-            return each(self.span(), self.traits.priority(0));
+    pub fn for_each_run(&self, mut each: impl FnMut(Range<u64>, Option<u8>)) {
+        if self.removed.is_empty() && self.summary.priorities.len() <= 1 {
+            return each(self.span(), self.summary.priority(0));
         }
-        for n in (self.prefix..self.count).filter(|n| self.has(*n)) {
+        for n in (self.prefix..self.count).filter(|n| self.is_live(*n)) {
             let position = self.first + u64::from(n);
-            each(position..position + 1, self.traits.priority(n));
+            each(position..position + 1, self.summary.priority(n));
         }
     }
 
     /// Body bytes of so many of its messages, by their average; record bytes where only those are
     /// known.
     pub fn body_bytes_of(&self, messages: u64) -> u64 {
-        match self.traits.arrived_ms {
+        match self.summary.arrived_ms {
             0 => self.record_bytes_of(messages),
-            _ => self.traits.body_bytes * messages / u64::from(self.count),
+            _ => self.summary.body_bytes * messages / u64::from(self.count),
         }
     }
 
@@ -136,19 +136,20 @@ impl Extent {
 
     /// Whether the `n`th message is still there.
     #[inline]
-    pub fn has(&self, n: u32) -> bool {
+    pub fn is_live(&self, n: u32) -> bool {
         n < self.count
             && n >= self.prefix
             && self
-                .gone
+                .removed
                 .get(n as usize / 64)
                 .is_none_or(|word| word >> (n % 64) & 1 == 0)
     }
 
     /// Whether the next extent can become a part of this one: in the store, each message lies under its own position.
-    pub(super) fn takes(&self, next: &Extent) -> bool {
-        let stored = self.location == Location::Stored && next.location == Location::Stored;
-        let alike = (self.traits.arrived_ms == 0) == (next.traits.arrived_ms == 0);
+    pub(super) fn can_merge(&self, next: &Extent) -> bool {
+        let stored =
+            self.location == ExtentLocation::Stored && next.location == ExtentLocation::Stored;
+        let alike = (self.summary.arrived_ms == 0) == (next.summary.arrived_ms == 0);
         stored && alike && next.end() - self.first <= STORED_MAX
     }
 
@@ -160,19 +161,20 @@ impl Extent {
         self.live += next.live;
         self.bytes += next.bytes;
         // The gap counts with messages like the next ones, so that the average holds.
-        self.traits.body_bytes +=
-            next.traits.body_bytes * u64::from(self.count - before) / u64::from(next.count);
-        for n in 0..next.traits.priorities.len().max(1) as u32 {
-            self.traits.note_priority(at + n, next.traits.priority(n));
+        self.summary.body_bytes +=
+            next.summary.body_bytes * u64::from(self.count - before) / u64::from(next.count);
+        for n in 0..next.summary.priorities.len().max(1) as u32 {
+            self.summary
+                .record_priority(at + n, next.summary.priority(n));
         }
-        let gone = (before..at).chain((at..self.count).filter(|n| !next.has(n - at)));
-        for n in gone {
-            self.gone
-                .resize(self.gone.len().max(n as usize / 64 + 1), 0);
-            self.gone[n as usize / 64] |= 1 << (n % 64);
+        let removed = (before..at).chain((at..self.count).filter(|n| !next.is_live(n - at)));
+        for n in removed {
+            self.removed
+                .resize(self.removed.len().max(n as usize / 64 + 1), 0);
+            self.removed[n as usize / 64] |= 1 << (n % 64);
         }
-        if !self.gone.is_empty() {
-            self.gone.resize((self.count as usize).div_ceil(64), 0);
+        if !self.removed.is_empty() {
+            self.removed.resize((self.count as usize).div_ceil(64), 0);
         }
     }
 
@@ -181,26 +183,26 @@ impl Extent {
         let before = self.live;
         if from <= self.prefix {
             for n in self.prefix..until {
-                self.live -= u32::from(self.has(n));
+                self.live -= u32::from(self.is_live(n));
             }
             self.prefix = self.prefix.max(until);
         } else {
-            if self.gone.is_empty() {
-                self.gone = vec![0; (self.count as usize).div_ceil(64)];
+            if self.removed.is_empty() {
+                self.removed = vec![0; (self.count as usize).div_ceil(64)];
             }
             for n in from..until {
-                if self.has(n) {
-                    self.gone[n as usize / 64] |= 1 << (n % 64);
+                if self.is_live(n) {
+                    self.removed[n as usize / 64] |= 1 << (n % 64);
                     self.live -= 1;
                 }
             }
         }
         // Messages gone right behind the prefix belong to it.
-        while !self.gone.is_empty() && self.prefix < self.count && !self.has(self.prefix) {
+        while !self.removed.is_empty() && self.prefix < self.count && !self.is_live(self.prefix) {
             self.prefix += 1;
         }
         if self.prefix == self.count {
-            self.gone = Vec::new();
+            self.removed = Vec::new();
         }
         before - self.live
     }

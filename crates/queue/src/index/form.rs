@@ -14,32 +14,34 @@
 //! An index stays at version 1 until an entry of level 3 has changed it: so long, a node of an
 //! earlier release may be sent it, or be started on it.
 
-use super::{Extent, Index, Location, Traits};
-use crate::codec::{Read, put_consumer, put_u32, put_u64};
-use crate::mark::Mark;
-use crate::marks::Marks;
-use warren_model::Level;
+use super::{Extent, ExtentLocation, ExtentSummary, QueueIndex};
+use crate::codec::{ByteReader, put_consumer, put_u32, put_u64};
+use crate::mark::DeliveryState;
+use crate::marks::DeliveryStateMap;
+use warren_model::FeatureLevel;
 
 /// The entry of an extent that lies in the state store. No entry has this index.
 const STORED: u64 = u64::MAX;
 
-impl Index {
+impl QueueIndex {
     /// The index as bytes, to be stored in a cluster of this level.
-    pub fn encode(&self, level: Level) -> Vec<u8> {
-        let is_paged = level >= Level::PAGED_MARKS && self.second_form && !self.marks.is_empty();
+    pub fn encode(&self, level: FeatureLevel) -> Vec<u8> {
+        let is_paged = level >= FeatureLevel::PAGED_DELIVERY_STATES
+            && self.needs_v2
+            && !self.states.is_empty();
         let mut out = match self.unused_ms {
             unused_ms if is_paged => [&[4][..], &unused_ms.to_le_bytes()].concat(),
-            0 => vec![1 + u8::from(self.second_form)],
+            0 => vec![1 + u8::from(self.needs_v2)],
             unused_ms => [&[3][..], &unused_ms.to_le_bytes()].concat(),
         };
         put_u64(&mut out, self.next);
         put_u64(&mut out, self.delivered_to);
         if is_paged {
-            self.marks.encode(&mut out);
+            self.states.encode(&mut out);
         } else {
-            encode_marks(&self.marks, self.second_form, &mut out);
+            encode_states(&self.states, self.needs_v2, &mut out);
         }
-        if self.second_form {
+        if self.needs_v2 {
             put_u64(&mut out, self.expiring_to);
             out.extend([self.paused, self.active.is_some()].map(u8::from));
             if let Some(active) = self.active {
@@ -48,8 +50,8 @@ impl Index {
         }
         for extent in self.extents_from(0) {
             extent.encode(&mut out);
-            if self.second_form {
-                extent.traits.encode(&mut out);
+            if self.needs_v2 {
+                extent.summary.encode(&mut out);
             }
         }
         out
@@ -57,9 +59,9 @@ impl Index {
 
     /// Reads back what [`Index::encode`] made. None if it is damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut read = Read(bytes);
+        let mut read = ByteReader(bytes);
         let [version] = read.take()?;
-        let (second_form, unused_ms) = match version {
+        let (is_v2, unused_ms) = match version {
             1 => (false, 0),
             2 => (true, 0),
             3 | 4 => (true, read.u64()?),
@@ -68,17 +70,17 @@ impl Index {
         let mut index = Self {
             next: read.u64()?,
             delivered_to: read.u64()?,
-            second_form,
+            needs_v2: is_v2,
             unused_ms,
             dirty: false,
             ..Self::default()
         };
-        index.marks = if version == 4 {
-            Marks::decode(&mut read)?
+        index.states = if version == 4 {
+            DeliveryStateMap::decode(&mut read)?
         } else {
-            decode_marks(&mut read, second_form)?
+            decode_states(&mut read, is_v2)?
         };
-        if second_form {
+        if is_v2 {
             (index.expiring_to, index.paused) = (read.u64()?, read.flag()?);
             if read.flag()? {
                 index.active = Some(read.consumer()?);
@@ -86,8 +88,8 @@ impl Index {
         }
         while !read.0.is_empty() {
             let mut extent = Extent::decode(&mut read)?;
-            if second_form {
-                extent.traits = Traits::decode(&mut read, extent.count)?;
+            if is_v2 {
+                extent.summary = ExtentSummary::decode(&mut read, extent.count)?;
             }
             if index.extents.back().is_some_and(|e| e.end() > extent.first)
                 || extent.end() > index.next
@@ -102,48 +104,48 @@ impl Index {
     }
 }
 
-fn encode_marks(marks: &Marks, second_form: bool, out: &mut Vec<u8>) {
-    put_u32(out, marks.count() as u32);
-    for (position, mark) in marks.iter() {
+fn encode_states(states: &DeliveryStateMap, is_v2: bool, out: &mut Vec<u8>) {
+    put_u32(out, states.count() as u32);
+    for (position, state) in states.iter() {
         put_u64(out, position);
-        if second_form {
-            mark.encode(out);
+        if is_v2 {
+            state.encode(out);
         } else {
-            put_u32(out, mark.returns);
+            put_u32(out, state.returns);
         }
     }
 }
 
-fn decode_marks(read: &mut Read<'_>, second_form: bool) -> Option<Marks> {
-    let mut marks = Marks::default();
+fn decode_states(read: &mut ByteReader<'_>, is_v2: bool) -> Option<DeliveryStateMap> {
+    let mut states = DeliveryStateMap::default();
     for _ in 0..read.u32()? {
-        let (position, mark) = decode_mark(read, second_form)?;
-        marks.insert(position, mark);
+        let (position, state) = decode_state(read, is_v2)?;
+        states.insert(position, state);
     }
-    Some(marks)
+    Some(states)
 }
 
-fn decode_mark(read: &mut Read<'_>, second_form: bool) -> Option<(u64, Mark)> {
+fn decode_state(read: &mut ByteReader<'_>, is_v2: bool) -> Option<(u64, DeliveryState)> {
     let position = read.u64()?;
-    if second_form {
-        return Some((position, Mark::decode(read)?));
+    if is_v2 {
+        return Some((position, DeliveryState::decode(read)?));
     }
-    let mark = Mark {
+    let state = DeliveryState {
         returns: read.u32()?,
-        ..Mark::default()
+        ..DeliveryState::default()
     };
-    Some((position, mark))
+    Some((position, state))
 }
 
 impl Extent {
     fn encode(&self, out: &mut Vec<u8>) {
         let (index, items_at, block_at) = match self.location {
-            Location::Entry {
+            ExtentLocation::Entry {
                 index,
                 items_at,
                 block_at,
             } => (index, items_at, block_at),
-            Location::Stored => (STORED, 0, 0),
+            ExtentLocation::Stored => (STORED, 0, 0),
         };
         for n in [self.first, index, self.bytes] {
             put_u64(out, n);
@@ -151,21 +153,21 @@ impl Extent {
         for n in [self.count, items_at, block_at, self.prefix] {
             put_u32(out, n);
         }
-        out.push(u8::from(!self.gone.is_empty()));
-        for word in &self.gone {
+        out.push(u8::from(!self.removed.is_empty()));
+        for word in &self.removed {
             put_u64(out, *word);
         }
     }
 
-    fn decode(read: &mut Read<'_>) -> Option<Self> {
+    fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
         let (first, index, bytes) = (read.u64()?, read.u64()?, read.u64()?);
         let (count, items_at, block_at, prefix) =
             (read.u32()?, read.u32()?, read.u32()?, read.u32()?);
         let words = usize::from(read.flag()?) * (count as usize).div_ceil(64);
-        let gone = (0..words).map(|_| read.u64()).collect::<Option<_>>()?;
+        let removed = (0..words).map(|_| read.u64()).collect::<Option<_>>()?;
         let location = match index {
-            STORED => Location::Stored,
-            _ => Location::Entry {
+            STORED => ExtentLocation::Stored,
+            _ => ExtentLocation::Entry {
                 index,
                 items_at,
                 block_at,
@@ -174,19 +176,19 @@ impl Extent {
         first.checked_add(u64::from(count))?;
         let mut extent = Self {
             prefix,
-            gone,
+            removed,
             ..Self::new(first, count, bytes, location)
         };
-        extent.live = if extent.gone.is_empty() {
+        extent.live = if extent.removed.is_empty() {
             count.checked_sub(prefix)?
         } else {
-            (prefix..count).filter(|n| extent.has(*n)).count() as u32
+            (prefix..count).filter(|n| extent.is_live(*n)).count() as u32
         };
         (extent.live > 0).then_some(extent)
     }
 }
 
-impl Traits {
+impl ExtentSummary {
     fn encode(&self, out: &mut Vec<u8>) {
         put_u64(out, self.arrived_ms);
         put_u64(out, self.body_bytes);
@@ -196,7 +198,7 @@ impl Traits {
         }
     }
 
-    fn decode(read: &mut Read<'_>, count: u32) -> Option<Self> {
+    fn decode(read: &mut ByteReader<'_>, count: u32) -> Option<Self> {
         let (arrived_ms, body_bytes) = (read.u64()?, read.u64()?);
         let listed = read.u32().filter(|listed| *listed <= count)?;
         let priorities = (0..listed).map(|_| {

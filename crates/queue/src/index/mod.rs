@@ -11,63 +11,63 @@
 mod extent;
 mod form;
 
-pub use extent::{Extent, Location, Traits};
+pub use extent::{Extent, ExtentLocation, ExtentSummary};
 
-use crate::mark::Mark;
-use crate::marks::Marks;
+use crate::mark::DeliveryState;
+use crate::marks::DeliveryStateMap;
 use std::collections::VecDeque;
 use warren_model::ConsumerId;
 
 /// Positions of a queue start here: 0 is no position.
-pub(crate) const FIRST: u64 = 1;
+pub(crate) const FIRST_POSITION: u64 = 1;
 /// The position that says of a queue that all of it, now and later, may have been delivered.
-pub const IN_USE: u64 = u64::MAX;
+pub const USED_BY_CONSUMERS: u64 = u64::MAX;
 /// The same of a queue that has had gets, and no consumer.
-pub const GOT_FROM: u64 = u64::MAX - 1;
+pub const USED_BY_GETS: u64 = u64::MAX - 1;
 /// Extents that may be dead in the middle before they are cleared away.
-const DEAD_MAX: usize = 64;
+const EMPTY_EXTENTS_MAX: usize = 64;
 
 /// A queue's index.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Index {
+pub struct QueueIndex {
     extents: VecDeque<Extent>,
     next: u64,
     live: u64,
     bytes: u64,
-    dead: usize,
-    marks: Marks,
+    empty_extents: usize,
+    states: DeliveryStateMap,
     delivered_to: u64,
     expiring_to: u64,
     paused: bool,
     active: Option<ConsumerId>,
     unused_ms: u64,
     /// An entry of level 3 has changed it.
-    second_form: bool,
+    needs_v2: bool,
     /// Changed since this was last taken by [`Index::take_dirty`].
     dirty: bool,
 }
 
-impl Default for Index {
+impl Default for QueueIndex {
     fn default() -> Self {
         Self {
             extents: VecDeque::new(),
-            next: FIRST,
+            next: FIRST_POSITION,
             live: 0,
             bytes: 0,
-            dead: 0,
-            marks: Marks::default(),
+            empty_extents: 0,
+            states: DeliveryStateMap::default(),
             delivered_to: 0,
             expiring_to: 0,
             paused: false,
             active: None,
             unused_ms: 0,
-            second_form: false,
+            needs_v2: false,
             dirty: true,
         }
     }
 }
 
-impl Index {
+impl QueueIndex {
     /// Messages that are there, whoever holds them.
     pub fn live(&self) -> u64 {
         self.live
@@ -88,24 +88,24 @@ impl Index {
         self.extents.front().map_or(self.next, |e| e.span().start)
     }
 
-    /// Messages before this position may have been delivered before; [`IN_USE`] and [`GOT_FROM`]: any.
+    /// Messages before this position may have been delivered before; [`USED_BY_CONSUMERS`] and [`USED_BY_GETS`]: any.
     pub fn delivered_to(&self) -> u64 {
         self.delivered_to
     }
 
     /// Whether its leader may deliver without saying so first: the log says that messages may have been delivered.
     pub fn is_in_use(&self) -> bool {
-        self.delivered_to >= GOT_FROM
+        self.delivered_to >= USED_BY_GETS
     }
 
     /// How often the message at `position` was put back.
     pub fn returns(&self, position: u64) -> u32 {
-        self.marks.get(position).map_or(0, |mark| mark.returns)
+        self.states.get(position).map_or(0, |state| state.returns)
     }
 
     /// The marks of messages that have one, by position.
-    pub fn marks(&self) -> &Marks {
-        &self.marks
+    pub fn states(&self) -> &DeliveryStateMap {
+        &self.states
     }
 
     /// Messages from this position on have no expiration of their own.
@@ -140,7 +140,7 @@ impl Index {
 
     /// A run of messages arrives; returns the first one's position.
     #[inline]
-    pub fn arrive(&mut self, count: u32, bytes: u64, location: Location) -> u64 {
+    pub fn append(&mut self, count: u32, bytes: u64, location: ExtentLocation) -> u64 {
         let first = self.next;
         self.dirty = true;
         self.next += u64::from(count);
@@ -152,13 +152,13 @@ impl Index {
     }
 
     /// Describes the run that has just arrived. `expiring`: one of it has an expiration.
-    pub fn describe_arrival(&mut self, traits: Traits, expiring: bool) {
-        self.second_form = true;
+    pub fn summarize_last_run(&mut self, summary: ExtentSummary, expiring: bool) {
+        self.needs_v2 = true;
         if expiring {
             self.expiring_to = self.next;
         }
         if let Some(extent) = self.extents.back_mut() {
-            extent.traits = traits;
+            extent.summary = summary;
         }
     }
 
@@ -173,22 +173,22 @@ impl Index {
             let from = position.saturating_sub(extent.first) as u32;
             let until = (end - extent.first).min(u64::from(extent.count)) as u32;
             let live = extent.live;
-            let gone = extent.remove(from, until);
-            if gone > 0 {
+            let removed_here = extent.remove(from, until);
+            if removed_here > 0 {
                 // Shares of what is left, so that nothing is left with the last message.
-                let share = extent.bytes * u64::from(gone) / u64::from(live);
+                let share = extent.bytes * u64::from(removed_here) / u64::from(live);
                 extent.bytes -= share;
                 self.bytes -= share;
-                self.dead += usize::from(extent.live == 0);
+                self.empty_extents += usize::from(extent.live == 0);
             }
-            removed += gone;
+            removed += removed_here;
             at += 1;
         }
         if removed > 0 {
             self.dirty = true;
             self.live -= u64::from(removed);
             self.trim();
-            self.marks.remove(position..end);
+            self.states.remove(position..end);
         }
         removed
     }
@@ -196,48 +196,48 @@ impl Index {
     fn trim(&mut self) {
         while self.extents.front().is_some_and(|e| e.live == 0) {
             self.extents.pop_front();
-            self.dead -= 1;
+            self.empty_extents -= 1;
         }
-        if self.dead > DEAD_MAX && self.dead * 2 > self.extents.len() {
+        if self.empty_extents > EMPTY_EXTENTS_MAX && self.empty_extents * 2 > self.extents.len() {
             self.extents.retain(|e| e.live > 0);
-            self.dead = 0;
+            self.empty_extents = 0;
         }
     }
 
     /// A message was put back. One that is not there is passed over.
-    pub fn put_back(&mut self, position: u64) {
+    pub fn record_requeue(&mut self, position: u64) {
         if self.find(position).is_some() {
-            let mut mark = self.marks.get(position).unwrap_or_default();
-            mark.returns = mark.returns.saturating_add(1);
-            self.marks.insert(position, mark);
+            let mut state = self.states.get(position).unwrap_or_default();
+            state.returns = state.returns.saturating_add(1);
+            self.states.insert(position, state);
             self.dirty = true;
         }
     }
 
     /// Gives the messages of `position..position + count` that are there this mark.
-    pub fn mark(&mut self, position: u64, count: u32, mark: Mark) {
-        (self.dirty, self.second_form) = (true, true);
+    pub fn set_state(&mut self, position: u64, count: u32, state: DeliveryState) {
+        (self.dirty, self.needs_v2) = (true, true);
         let end = position.saturating_add(u64::from(count)).min(self.next);
         for position in position.max(self.first())..end {
             if self.find(position).is_some() {
-                self.marks.insert(position, mark);
+                self.states.insert(position, state);
             }
         }
     }
 
     /// An operator pauses the queue, or lets it go on.
     pub fn set_paused(&mut self, paused: bool) {
-        (self.dirty, self.second_form, self.paused) = (true, true, paused);
+        (self.dirty, self.needs_v2, self.paused) = (true, true, paused);
     }
 
     /// The queue has another single active consumer.
     pub fn set_active(&mut self, consumer: ConsumerId) {
-        (self.dirty, self.second_form, self.active) = (true, true, Some(consumer));
+        (self.dirty, self.needs_v2, self.active) = (true, true, Some(consumer));
     }
 
     /// The queue has been unused for so long.
     pub fn set_unused_ms(&mut self, unused_ms: u64) {
-        (self.dirty, self.second_form, self.unused_ms) = (true, true, unused_ms);
+        (self.dirty, self.needs_v2, self.unused_ms) = (true, true, unused_ms);
     }
 
     /// Messages before `position` may have been delivered.
@@ -251,7 +251,7 @@ impl Index {
         let at = self.extents.partition_point(|e| e.end() <= position);
         let extent = self.extents.get(at)?;
         let n = u32::try_from(position.checked_sub(extent.first)?).ok()?;
-        extent.has(n).then_some((extent, n))
+        extent.is_live(n).then_some((extent, n))
     }
 
     /// Extents that have positions from `position` on, in order.
@@ -271,7 +271,7 @@ impl Index {
                 return u64::from(extent.live);
             }
             let from = (position - extent.first) as u32;
-            (from..extent.count).filter(|n| extent.has(*n)).count() as u64
+            (from..extent.count).filter(|n| extent.is_live(*n)).count() as u64
         };
         self.extents_from(position).map(live).sum()
     }
@@ -279,8 +279,8 @@ impl Index {
     /// The extents that lie in entries up to `through`, each with its entry.
     pub fn in_log(&self, through: u64) -> impl Iterator<Item = (u64, &Extent)> {
         let located = self.extents_from(0).filter_map(|e| match e.location {
-            Location::Entry { index, .. } => Some((index, e)),
-            Location::Stored => None,
+            ExtentLocation::Entry { index, .. } => Some((index, e)),
+            ExtentLocation::Stored => None,
         });
         located.take_while(move |(entry, _)| *entry <= through)
     }
@@ -291,7 +291,7 @@ impl Index {
             return;
         };
         for extent in self.extents.iter_mut().take_while(|e| e.first < end) {
-            extent.location = Location::Stored;
+            extent.location = ExtentLocation::Stored;
         }
         self.dirty = true;
         self.merge_stored();
@@ -302,11 +302,11 @@ impl Index {
         let mut merged: VecDeque<Extent> = VecDeque::new();
         for extent in self.extents.drain(..).filter(|e| e.live > 0) {
             match merged.back_mut() {
-                Some(last) if last.takes(&extent) => last.append(&extent),
+                Some(last) if last.can_merge(&extent) => last.append(&extent),
                 Some(_) | None => merged.push_back(extent),
             }
         }
-        self.dead = 0;
+        self.empty_extents = 0;
         self.extents = merged;
     }
 
@@ -314,14 +314,14 @@ impl Index {
     pub fn has_stored(&self) -> bool {
         self.extents
             .iter()
-            .any(|e| e.live > 0 && e.location == Location::Stored)
+            .any(|e| e.live > 0 && e.location == ExtentLocation::Stored)
     }
 
     /// The index as a replica has it that keeps all messages in its state store.
     pub fn all_stored(&self) -> Self {
         let mut index = self.clone();
         for extent in &mut index.extents {
-            extent.location = Location::Stored;
+            extent.location = ExtentLocation::Stored;
         }
         index.merge_stored();
         index
@@ -332,10 +332,10 @@ impl Index {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
-    use warren_model::Level;
+    use warren_model::FeatureLevel;
 
-    fn at(index: u64) -> Location {
-        Location::Entry {
+    fn at(index: u64) -> ExtentLocation {
+        ExtentLocation::Entry {
             index,
             items_at: 1,
             block_at: 2,
@@ -343,16 +343,16 @@ mod tests {
     }
 
     /// The positions present, as a plain set.
-    fn positions(index: &Index) -> BTreeSet<u64> {
+    fn positions(index: &QueueIndex) -> BTreeSet<u64> {
         let mut positions = BTreeSet::new();
         for extent in index.extents_from(0) {
-            extent.each_run(|run, _| positions.extend(run));
+            extent.for_each_run(|run, _| positions.extend(run));
         }
         positions
     }
 
     #[test]
-    fn agrees_with_a_plain_set_whatever_is_removed() {
+    fn index_matches_set_model_under_random_removals() {
         let mut random = 0x1234_5678_9abc_def1u64;
         let mut next = |below: u64| {
             random ^= random << 13;
@@ -361,13 +361,13 @@ mod tests {
             random % below
         };
         for _ in 0..200 {
-            let (mut index, mut model, mut entry) = (Index::default(), BTreeSet::new(), 0);
+            let (mut index, mut model, mut entry) = (QueueIndex::default(), BTreeSet::new(), 0);
             for _ in 0..200 {
                 match next(6) {
                     0 | 1 => {
                         let count = next(200) as u32 + 1;
                         entry += 1;
-                        let first = index.arrive(count, u64::from(count) * 10, at(entry));
+                        let first = index.append(count, u64::from(count) * 10, at(entry));
                         model.extend(first..first + u64::from(count));
                     }
                     2 => {
@@ -405,7 +405,7 @@ mod tests {
             assert_eq!(positions(&index), model);
             assert_eq!(model.is_empty(), index.bytes() == 0);
             assert_eq!(positions(&index.all_stored()), model);
-            let back = Index::decode(&index.encode(Level::NEWEST)).unwrap();
+            let back = QueueIndex::decode(&index.encode(FeatureLevel::NEWEST)).unwrap();
             assert_eq!(positions(&back), model);
             assert_eq!(
                 (back.next(), back.live(), back.bytes(), back.oldest_entry()),
@@ -420,11 +420,11 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_stay_do_not_pin_those_that_went() {
-        let mut index = Index::default();
-        let first = index.arrive(1, 1, at(1));
+    fn remaining_message_does_not_pin_empty_extents() {
+        let mut index = QueueIndex::default();
+        let first = index.append(1, 1, at(1));
         for entry in 2..10_000 {
-            let position = index.arrive(3, 30, at(entry));
+            let position = index.append(3, 30, at(entry));
             index.remove(position, 3);
         }
         assert_eq!((index.live(), index.first()), (1, first));
@@ -432,10 +432,10 @@ mod tests {
     }
 
     #[test]
-    fn a_long_queue_that_came_message_by_message_has_few_extents_in_the_store() {
-        let mut index = Index::default();
+    fn single_message_extents_merge_in_store() {
+        let mut index = QueueIndex::default();
         for entry in 1..=100_000 {
-            index.arrive(1, 10, at(entry));
+            index.append(1, 10, at(entry));
         }
         index.remove(50_000, 7);
         assert_eq!(index.in_log(99_990).count(), 99_990 - 7);
@@ -445,45 +445,45 @@ mod tests {
         assert!(index.find(49_999).is_some() && index.find(50_003).is_none());
         assert_eq!(index.oldest_entry(), Some(99_991));
         assert_eq!(
-            Index::decode(&index.encode(Level::NEWEST)).map(|i| i.live()),
+            QueueIndex::decode(&index.encode(FeatureLevel::NEWEST)).map(|i| i.live()),
             Some(99_993)
         );
     }
 
     #[test]
-    fn returns_are_counted_while_the_message_is_there() {
-        let mut index = Index::default();
-        let first = index.arrive(2, 2, at(1));
-        index.put_back(first);
-        index.put_back(first);
-        index.put_back(first + 9);
+    fn requeues_are_counted_until_removal() {
+        let mut index = QueueIndex::default();
+        let first = index.append(2, 2, at(1));
+        index.record_requeue(first);
+        index.record_requeue(first);
+        index.record_requeue(first + 9);
         assert_eq!((index.returns(first), index.returns(first + 9)), (2, 0));
-        let back = Index::decode(&index.encode(Level::NEWEST)).unwrap();
+        let back = QueueIndex::decode(&index.encode(FeatureLevel::NEWEST)).unwrap();
         assert_eq!(back.returns(first), 2);
         index.remove(first, 1);
         assert_eq!(index.returns(first), 0);
     }
 
     #[test]
-    fn damaged_bytes_are_refused_and_never_a_panic() {
-        let mut index = Index::default();
-        index.arrive(100, 2, at(1));
-        index.arrive(100, 2, at(2));
+    fn corrupt_index_never_panics() {
+        let mut index = QueueIndex::default();
+        index.append(100, 2, at(1));
+        index.append(100, 2, at(2));
         index.remove(50, 3);
-        index.put_back(7);
+        index.record_requeue(7);
         let mut paged = index.clone();
-        paged.mark(120, 20, Mark::default().delayed(5, 5));
+        paged.set_state(120, 20, DeliveryState::default().delayed(5, 5));
         for (index, version) in [(index, 1), (paged, 4)] {
-            let bytes = index.encode(Level::NEWEST);
+            let bytes = index.encode(FeatureLevel::NEWEST);
             assert_eq!(bytes[0], version);
-            assert_eq!(Index::decode(&bytes).unwrap().marks, index.marks);
+            assert_eq!(QueueIndex::decode(&bytes).unwrap().states, index.states);
             for end in 0..bytes.len() {
-                assert_ne!(Index::decode(&bytes[..end]).as_ref(), Some(&index));
+                assert_ne!(QueueIndex::decode(&bytes[..end]).as_ref(), Some(&index));
             }
             for at in 0..bytes.len() {
                 let mut bad = bytes.clone();
                 bad[at] ^= 0x80;
-                let _ = Index::decode(&bad);
+                let _ = QueueIndex::decode(&bad);
             }
         }
     }

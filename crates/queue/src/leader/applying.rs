@@ -1,75 +1,75 @@
 //! Committed entries on the leader: they give messages to their queues, and answer sessions.
 
-use super::proposals::Due;
-use super::{Leader, Turn};
-use crate::entry::{Run, Span, record_at};
+use super::proposals::DeferredAction;
+use super::{QueueLeader, StepContext};
+use crate::entry::{MessageRun, MessageSpan, record_at};
 use crate::queue::Record;
-use crate::shard::Effect;
+use crate::shard::ApplyEffect;
 use bytes::Bytes;
 use std::ops::Range;
 use std::time::Duration;
 use warren_model::QueueId;
 
-impl Leader {
+impl QueueLeader {
     /// The shard's state has applied an entry of this term, with these effects. Returns how long
     /// the entry was under way, if this leader proposed it.
-    pub fn applied(
+    pub fn handle_applied(
         &mut self,
         (term, payload): (u64, &Bytes),
-        effects: &[Effect],
-        turn: &mut Turn<'_>,
+        effects: &[ApplyEffect],
+        step: &mut StepContext<'_>,
     ) -> Option<Duration> {
-        let mut reached: Vec<QueueId> = Vec::new();
+        let mut receivers: Vec<QueueId> = Vec::new();
         for effect in effects {
             match *effect {
-                Effect::Arrived {
+                ApplyEffect::Arrived {
                     run,
                     position,
                     at_ms,
                 } => {
-                    self.arrived(payload, &run, (position, at_ms), turn);
-                    reached.push(run.queue);
+                    self.enqueue_run(payload, &run, (position, at_ms), step);
+                    receivers.push(run.queue);
                 }
-                Effect::Removed(span) => {
-                    self.with(span.queue, turn, |served, _| {
-                        served.queue.removed(positions(span))
+                ApplyEffect::Removed(span) => {
+                    self.with_queue(span.queue, step, |served, _| {
+                        served.queue.removal_applied(positions(span))
                     });
                 }
-                Effect::Marked(span, mark) => {
-                    self.with(span.queue, turn, |served, _| {
-                        served.queue.marked(positions(span), mark)
+                ApplyEffect::StateSet(span, state) => {
+                    self.with_queue(span.queue, step, |served, _| {
+                        served.queue.state_applied(positions(span), state)
                     });
                 }
-                Effect::Applied(session, number) => self.confirm(session, number, turn),
-                Effect::Caused(..) => {}
-                Effect::Gone(session) => self.batches_forgotten(session),
-                Effect::DeliveredTo(queue, _) => self.serve_as_due(queue, turn),
+                ApplyEffect::Applied(session, number) => self.confirm(session, number, step),
+                ApplyEffect::Caused(..) => {}
+                ApplyEffect::SessionEnded(session) => self.session_end_applied(session),
+                ApplyEffect::DeliveredTo(queue, _) => self.update_service_mode(queue, step),
             }
         }
-        self.seal(reached, payload);
+        self.finish_block(receivers, payload);
         let own = self
             .term
             .as_mut()
             .filter(|own| own.number == term && !payload.is_empty());
-        let (since, due) = own?.proposals.applied()?;
-        for due in due {
-            self.fulfil(due, turn);
+        let (proposed_at, actions) = own?.proposals.pop_applied()?;
+        for action in actions {
+            self.run_deferred(action, step);
         }
-        Some(turn.now.steady.saturating_sub(since))
+        Some(step.now.monotonic.saturating_sub(proposed_at))
     }
 
-    fn arrived(
+    fn enqueue_run(
         &mut self,
         block: &Bytes,
-        run: &Run,
+        run: &MessageRun,
         (first, arrived_ms): (u64, u64),
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
-        self.with(run.queue, turn, |served, around| {
+        self.with_queue(run.queue, step, |served, context| {
             let records =
                 (0..run.count).map_while(|n| record_at(block, run.items_at, run.block_at, n));
             for (position, (offset, len)) in (first..).zip(records) {
-                served.queue.arrive(
+                served.queue.enqueue(
                     position,
                     &Record {
                         block,
@@ -77,44 +77,50 @@ impl Leader {
                         len,
                         arrived_ms,
                     },
-                    around,
+                    context,
                 );
             }
         });
     }
 
     /// These queues have been given all their records of a block.
-    pub(super) fn seal(&mut self, mut queues: Vec<QueueId>, block: &Bytes) {
+    pub(super) fn finish_block(&mut self, mut queues: Vec<QueueId>, block: &Bytes) {
         queues.sort_unstable();
         queues.dedup();
         for id in queues {
             if let Some(served) = self.queues.get_mut(&id) {
-                served.queue.seal(block);
+                served.queue.finish_block(block);
             }
         }
     }
 
     /// Does something when the log has all that was gathered so far; at once if there is no log.
-    pub(super) fn when_applied(&mut self, due: Due, turn: &mut Turn<'_>) {
-        let now = match &mut self.term {
-            Some(term) => term.proposals.when_applied(due),
-            None => Some(due),
+    pub(super) fn defer_until_applied(
+        &mut self,
+        action: DeferredAction,
+        step: &mut StepContext<'_>,
+    ) {
+        let immediate = match &mut self.term {
+            Some(term) => term.proposals.defer_until_applied(action),
+            None => Some(action),
         };
-        if let Some(due) = now {
-            self.fulfil(due, turn);
+        if let Some(action) = immediate {
+            self.run_deferred(action, step);
         }
     }
 
-    fn fulfil(&mut self, due: Due, turn: &mut Turn<'_>) {
-        match due {
-            Due::Answer(session, id, answer) => turn.out.outbox.answer(session, id, answer),
-            Due::Renewal(queue) => self.renewed(queue, turn),
-            Due::HandOver => turn.out.may_hand_over = true,
-            Due::Deletion(question) => self.delete_asked(question, turn),
+    fn run_deferred(&mut self, action: DeferredAction, step: &mut StepContext<'_>) {
+        match action {
+            DeferredAction::Respond(session, id, response) => {
+                step.out.outbox.respond(session, id, response)
+            }
+            DeferredAction::IdleTimerReset(queue) => self.idle_reset_applied(queue, step),
+            DeferredAction::HandOver => step.out.may_hand_over = true,
+            DeferredAction::Delete(request) => self.delete_requested(request, step),
         }
     }
 }
 
-fn positions(span: Span) -> Range<u64> {
+fn positions(span: MessageSpan) -> Range<u64> {
     span.position..span.position.saturating_add(span.count.into())
 }

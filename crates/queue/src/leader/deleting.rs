@@ -2,37 +2,37 @@
 //! queues that have lost their last consumer, and those of queues that have expired.
 //!
 //! Flow: the queue is closed to publishes, the conditions are checked, and the caller proposes the
-//! [`Deletion`]. When that is applied, the leader hears of it with everybody else
-//! ([`Leader::deleted`]). If it comes to nothing, the queue is opened again
-//! ([`Leader::not_deleted`]).
+//! [`QueueDeletion`]. When that is applied, the leader hears of it with everybody else
+//! ([`Leader::queue_deleted`]). If it comes to nothing, the queue is opened again
+//! ([`Leader::deletion_failed`]).
 //! Invariant: a closed queue has a deletion under way that opens it or ends it, whoever asked for
 //! it and may be gone by now.
 
-use super::surroundings::Surroundings;
-use super::{Definition, Leader, Served, Turn};
-use crate::calls::{Answer, Ask, Question};
+use super::surroundings::QueueContext;
+use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
+use crate::calls::{QueueRequest, QueueRequestKind, QueueResponse};
 use warren_model::{QueueId, SessionId};
 
 /// A deletion to propose to the routing table's log.
 #[derive(Debug)]
-pub struct Deletion {
+pub struct QueueDeletion {
     /// The queue.
     pub queue: QueueId,
     /// Its names.
-    pub definition: Definition,
+    pub definition: QueueDefinition,
     /// Why it goes.
-    pub purpose: Purpose,
+    pub reason: DeletionReason,
     /// The question, by session and id, that is answered with its end.
     pub awaited: Option<(SessionId, u64)>,
 }
 
 /// Why a queue is deleted.
 #[derive(Debug)]
-pub enum Purpose {
+pub enum DeletionReason {
     /// It has expired or lost its last consumer: with this session, whose next fence waits for it.
     Unused(Option<SessionId>),
     /// A client asks for it.
-    Asked {
+    Requested {
         /// Its user.
         user: String,
         /// Its address.
@@ -42,53 +42,53 @@ pub enum Purpose {
     },
 }
 
-impl Leader {
+impl QueueLeader {
     /// A queue is gone from the table.
-    pub fn deleted(&mut self, id: QueueId, turn: &mut Turn<'_>) {
-        if self.departing.contains_key(&id) {
+    pub fn queue_deleted(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        if self.deleted_queues.contains_key(&id) {
             return;
         }
-        self.with(id, turn, |served, around| served.queue.delete(around));
+        self.with_queue(id, step, |served, context| served.queue.delete(context));
         if let Some(term) = &mut self.term {
             term.intake.may_resume = true;
         }
         let Some(mut served) = self.queues.remove(&id) else {
-            return self.drop_index(id, None, turn);
+            return self.drop_index(id, None, step);
         };
         self.memory_bytes -= served.memory_bytes;
         if let Some(wake_ms) = served.wake_ms {
-            self.wakes.remove(&(wake_ms, id));
+            self.timers.remove(&(wake_ms, id));
         }
-        for (_, question) in served.waiting.drain(..) {
-            let answer = question.ask.answer_of_deleted_queue();
-            (turn.out.outbox).answer(question.session, question.id, answer);
+        for (_, request) in served.waiting.drain(..) {
+            let response = request.kind.response_for_deleted_queue();
+            (step.out.outbox).respond(request.session, request.id, response);
         }
-        self.departing.insert(id, served);
-        self.send_last_letters(id, turn);
+        self.deleted_queues.insert(id, served);
+        self.flush_dead_letters(id, step);
     }
 
     /// A deleted queue's messages stay on disk until it has sent the dead letters that it owes.
-    pub(super) fn send_last_letters(&mut self, id: QueueId, turn: &mut Turn<'_>) {
-        let Some(mut served) = self.departing.remove(&id) else {
+    pub(super) fn flush_dead_letters(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        let Some(mut served) = self.deleted_queues.remove(&id) else {
             return;
         };
-        let mut around = Surroundings::new(id, self.term(), turn);
-        let is_done = served.queue.send_last_letters(&mut around);
-        around.finish(&served);
+        let mut context = QueueContext::new(id, self.term(), step);
+        let is_done = served.queue.flush_dead_letters(&mut context);
+        context.finish(&served);
         if is_done {
-            self.drop_index(id, Some(&served), turn);
+            self.drop_index(id, Some(&served), step);
         } else {
-            self.departing.insert(id, served);
-            self.readers.list(id);
+            self.deleted_queues.insert(id, served);
+            self.reads.enqueue(id);
         }
     }
 
-    fn drop_index(&mut self, id: QueueId, served: Option<&Served>, turn: &Turn<'_>) {
-        let is_coming = |served: &Served| {
-            served.is_asked_for || served.unused.is_in_log() || served.queue.expects_messages()
+    fn drop_index(&mut self, id: QueueId, served: Option<&ServedQueue>, step: &StepContext<'_>) {
+        let has_pending_index = |served: &ServedQueue| {
+            served.was_consumed_from || served.idle.is_in_log() || served.queue.expects_messages()
         };
         if let Some(term) = &mut self.term
-            && (turn.state.queue(id).is_some() || served.is_some_and(is_coming))
+            && (step.state.queue(id).is_some() || served.is_some_and(has_pending_index))
         {
             term.proposals.urgently().dropped(id);
         }
@@ -96,15 +96,15 @@ impl Leader {
 
     /// A deletion has come to nothing. `try_again`: it was that of an unused queue, and lacked only
     /// a majority. Nobody else would.
-    pub fn not_deleted(&mut self, id: QueueId, try_again: bool, turn: &mut Turn<'_>) {
-        self.reopen(id, turn);
+    pub fn deletion_failed(&mut self, id: QueueId, try_again: bool, step: &mut StepContext<'_>) {
+        self.reopen(id, step);
         if try_again {
-            self.delete_if_unused(id, turn);
+            self.delete_if_unused(id, step);
         }
     }
 
-    fn reopen(&mut self, id: QueueId, turn: &mut Turn<'_>) {
-        self.with(id, turn, |served, _| {
+    fn reopen(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        self.with_queue(id, step, |served, _| {
             served.deletions = served.deletions.saturating_sub(1)
         });
         if let Some(term) = &mut self.term {
@@ -113,60 +113,65 @@ impl Leader {
     }
 
     /// Deletes a queue that was closed for this question, if it may be.
-    pub(super) fn delete_asked(&mut self, question: Question, turn: &mut Turn<'_>) {
-        let Question {
+    pub(super) fn delete_requested(&mut self, request: QueueRequest, step: &mut StepContext<'_>) {
+        let QueueRequest {
             session,
             id,
             queue,
-            ask,
-        } = question;
+            kind,
+        } = request;
         let (
-            Ask::Delete {
+            QueueRequestKind::Delete {
                 if_unused,
                 if_empty,
                 user,
                 peer,
             },
             Some(served),
-        ) = (ask, self.queues.get(&queue))
+        ) = (kind, self.queues.get(&queue))
         else {
             // Deleted meanwhile, and other nodes may route to it yet: the session asks the log.
-            return turn.out.outbox.answer(session, id, Answer::NotHere);
+            return step
+                .out
+                .outbox
+                .respond(session, id, QueueResponse::NotLeader);
         };
         // Messages that consumers hold do not count, as in RabbitMQ.
         let messages = served.queue.counts().ready;
         if if_unused && served.has_consumers() {
-            turn.out
+            step.out
                 .outbox
-                .answer(session, id, served.refusal(406, "in use"));
+                .respond(session, id, served.refusal(406, "in use"));
         } else if if_empty && !served.queue.is_empty() {
-            turn.out
+            step.out
                 .outbox
-                .answer(session, id, served.refusal(406, "not empty"));
+                .respond(session, id, served.refusal(406, "not empty"));
         } else {
             // This node may be lost before it can answer: nobody else will know what was there.
-            turn.out.outbox.answer(session, id, served.counted());
-            self.propose(
+            step.out
+                .outbox
+                .respond(session, id, served.counts_response());
+            self.propose_deletion(
                 queue,
-                Purpose::Asked {
+                DeletionReason::Requested {
                     user,
                     peer,
                     messages,
                 },
                 Some((session, id)),
-                turn,
+                step,
             );
         }
-        self.reopen(queue, turn);
+        self.reopen(queue, step);
     }
 
     /// A queue that has had consumers goes, if it is an auto-delete queue and has none now.
-    pub(super) fn delete_if_unused(&mut self, id: QueueId, turn: &mut Turn<'_>) {
-        if turn.world.definition(id).is_some_and(|d| d.auto_delete)
-            && self.open(id, turn)
+    pub(super) fn delete_if_unused(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        if step.env.definition(id).is_some_and(|d| d.auto_delete)
+            && self.open(id, step)
             && !self.queues[&id].has_consumers()
         {
-            self.delete_unused(id, None, None, turn);
+            self.delete_unused(id, None, None, step);
         }
     }
 
@@ -174,42 +179,47 @@ impl Leader {
     pub(super) fn delete_unused(
         &mut self,
         id: QueueId,
-        with: Option<SessionId>,
+        closing_session: Option<SessionId>,
         awaited: Option<(SessionId, u64)>,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         if self
             .queues
             .get(&id)
             .is_some_and(|served| served.definition.auto_delete)
         {
-            if self.delivers() {
-                return self.propose(id, Purpose::Unused(with), awaited, turn);
+            if self.can_deliver() {
+                return self.propose_deletion(
+                    id,
+                    DeletionReason::Unused(closing_session),
+                    awaited,
+                    step,
+                );
             }
             // Its consumers may be on their way back to this leader, or with another one by now.
             if let Some(term) = &mut self.term {
-                term.doubtful.insert(id);
+                term.auto_delete_candidates.insert(id);
             }
         }
         if let Some((session, id)) = awaited {
-            turn.out.outbox.answer(session, id, Answer::Done);
+            step.out.outbox.respond(session, id, QueueResponse::Done);
         }
     }
 
-    pub(super) fn propose(
+    pub(super) fn propose_deletion(
         &mut self,
         queue: QueueId,
-        purpose: Purpose,
+        reason: DeletionReason,
         awaited: Option<(SessionId, u64)>,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         if let Some(served) = self.queues.get_mut(&queue) {
             served.deletions += 1;
             let definition = served.definition.clone();
-            turn.out.deletions.push(Deletion {
+            step.out.deletions.push(QueueDeletion {
                 queue,
                 definition,
-                purpose,
+                reason,
                 awaited,
             });
         }

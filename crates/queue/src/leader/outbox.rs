@@ -1,6 +1,6 @@
 //! One turn's events for sessions, gathered so that each session gets its own in one piece.
 
-use crate::calls::{Answer, Deliveries, DeliveryItem, ToSession};
+use crate::calls::{Deliveries, DeliveryItem, QueueResponse, ToSession};
 use crate::queue::Delivery;
 use std::collections::BTreeMap;
 use warren_model::{ConsumerId, SessionId};
@@ -28,8 +28,8 @@ impl Outbox {
     }
 
     /// Answers a session's question.
-    pub fn answer(&mut self, session: SessionId, id: u64, answer: Answer) {
-        self.push(session, ToSession::Answer { id, answer });
+    pub fn respond(&mut self, session: SessionId, id: u64, response: QueueResponse) {
+        self.push(session, ToSession::Response { id, response });
     }
 
     /// A delivery by the leader of this term.
@@ -37,7 +37,7 @@ impl Outbox {
     pub(super) fn deliver(&mut self, term: u64, to: ConsumerId, delivery: &Delivery<'_>) {
         let events = self.events(to.session);
         if !matches!(events.last(), Some(ToSession::Deliveries(last)) if last.term == term) {
-            events.push(ToSession::Deliveries(Deliveries::of_term(term)));
+            events.push(ToSession::Deliveries(Deliveries::for_term(term)));
         }
         if let Some(ToSession::Deliveries(deliveries)) = events.last_mut() {
             deliveries.push(to.number, delivery);
@@ -53,7 +53,7 @@ impl Outbox {
 }
 
 impl Deliveries {
-    pub(super) fn of_term(term: u64) -> Self {
+    pub(super) fn for_term(term: u64) -> Self {
         Self {
             term,
             ..Self::default()

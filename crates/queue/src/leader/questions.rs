@@ -5,29 +5,29 @@
 //! sessions have come back it knows only some of them, and while no majority backs it, another
 //! leader may know better.
 
-use super::proposals::Due;
-use super::served::Served;
-use super::serving::Term;
-use super::surroundings::Surroundings;
-use super::{Leader, Turn};
-use crate::calls::{Answer, Ask, Operation, Question, ToSession};
-use crate::index::{GOT_FROM, IN_USE, Index};
-use crate::queue::{Context, Service, consumers_of};
+use super::proposals::DeferredAction;
+use super::served::ServedQueue;
+use super::serving::ShardTerm;
+use super::surroundings::QueueContext;
+use super::{QueueLeader, StepContext};
+use crate::calls::{QueueOperation, QueueRequest, QueueRequestKind, QueueResponse, ToSession};
+use crate::index::{QueueIndex, USED_BY_CONSUMERS, USED_BY_GETS};
+use crate::queue::{QueueEnv, ServiceMode, consumers_of};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 use warren_model::{ConsumerId, QueueId, SessionId, Subscription, planted};
 
 /// How long a question may wait for its queue: a little less than its session waits.
-pub const WAIT_MAX: Duration = Duration::from_secs(9);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
 /// How long a question other than a get waits for a queue to deal with messages that are to die.
-pub(super) const COUNT_WAIT_MAX: Duration = Duration::from_millis(100);
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// When a question is answered.
-enum Answered {
-    Now(Answer),
+enum Disposition {
+    Now(QueueResponse),
     /// The outbox has the answer, or there is none.
-    Already,
-    WhenApplied(Answer),
+    Handled,
+    WhenApplied(QueueResponse),
     /// It has cancelled the last consumer: when the queue is gone, if it goes with that.
     WhenUnused,
     /// By the deletion that it asks for.
@@ -36,102 +36,110 @@ enum Answered {
     Later,
 }
 
-impl Leader {
+impl QueueLeader {
     /// A question about one of this leader's queues.
-    pub fn ask(&mut self, question: Question, turn: &mut Turn<'_>) {
-        let (session, id) = (question.session, question.queue);
-        if !self.open(id, turn) {
-            let answer = question.ask.answer_of_deleted_queue();
-            return turn.out.outbox.answer(session, question.id, answer);
+    pub fn handle_request(&mut self, request: QueueRequest, step: &mut StepContext<'_>) {
+        let (session, id) = (request.session, request.queue);
+        if !self.open(id, step) {
+            let response = request.kind.response_for_deleted_queue();
+            return step.out.outbox.respond(session, request.id, response);
         }
-        if self.may_be_stale(&question) {
-            return turn
+        if self.may_be_stale(&request) {
+            return step
                 .out
                 .outbox
-                .answer(session, question.id, Answer::NotHere);
+                .respond(session, request.id, QueueResponse::NotLeader);
         }
-        if (self.queues.get(&id)).is_some_and(|served| served.has_answered(&question)) {
+        if (self.queues.get(&id)).is_some_and(|served| served.is_duplicate_get(&request)) {
             return;
         }
-        if question.ask.consumer().is_some() {
-            self.note_use(session, id);
+        if request.kind.consumer().is_some() {
+            self.track_session_queue(session, id);
         }
-        if question.ask.is_use() {
-            self.renew(id, turn);
+        if request.kind.resets_idle_timer() {
+            self.reset_idle_timer(id, step);
         }
-        let asked = match question.ask {
-            Ask::Consume { .. }
-            | Ask::Reattach {
+        let delivered_to = match request.kind {
+            QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Reattach {
                 subscription: Some(_),
                 ..
-            } => IN_USE,
-            Ask::Get { .. } | Ask::Reattach { .. } => GOT_FROM,
-            Ask::Count
-            | Ask::Cancel { .. }
-            | Ask::Purge
-            | Ask::Delete { .. }
-            | Ask::Fence
-            | Ask::Terms { .. }
-            | Ask::Ages { .. }
-            | Ask::Operate(_) => 0,
+            } => USED_BY_CONSUMERS,
+            QueueRequestKind::Get { .. } | QueueRequestKind::Reattach { .. } => USED_BY_GETS,
+            QueueRequestKind::Count
+            | QueueRequestKind::Cancel { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Fence
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. }
+            | QueueRequestKind::Admin(_) => 0,
         };
         if let Some(term) = &mut self.term
-            && turn.state.queue(id).map_or(0, Index::delivered_to) < asked
+            && step.state.queue(id).map_or(0, QueueIndex::delivered_to) < delivered_to
         {
-            term.proposals.urgently().delivered_to(id, asked);
+            term.proposals.urgently().delivered_to(id, delivered_to);
         }
-        self.with(id, turn, |served, _| {
-            served.is_asked_for |= asked > 0;
-            served.waiting.retain(|(_, q)| !replaces(&question, q));
+        self.with_queue(id, step, |served, _| {
+            served.was_consumed_from |= delivered_to > 0;
+            served.waiting.retain(|(_, q)| !supersedes(&request, q));
         });
-        self.consider(turn.now.steady, question, turn);
+        self.process_request(step.now.monotonic, request, step);
     }
 
     /// A stalled link may bring a question late that was meant for an earlier term of this node, and
     /// that another leader has answered meanwhile: a purge would take what was published since.
     /// None can come behind its node's report to this term, and a session that still waits for its
     /// answer asks again. This guards for as long as the report is waited for.
-    fn may_be_stale(&self, question: &Question) -> bool {
-        let is_early = |term: &Term| term.gathering.awaits(question.session.node);
-        question.ask.is_harmful_if_late() && self.term.as_ref().is_some_and(is_early)
+    fn may_be_stale(&self, request: &QueueRequest) -> bool {
+        let is_early = |term: &ShardTerm| term.recovery.awaits(request.session.node);
+        request.kind.is_harmful_if_late() && self.term.as_ref().is_some_and(is_early)
     }
 
     /// Asks a queue again what has had to wait.
-    pub(super) fn ask_again(&mut self, id: QueueId, turn: &mut Turn<'_>) {
-        let is_served = |served: &&mut Box<Served>| served.queue.service() != Service::Suspended;
+    pub(super) fn retry_requests(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        let is_served =
+            |served: &&mut Box<ServedQueue>| served.queue.mode() != ServiceMode::Suspended;
         let Some(served) = self.queues.get_mut(&id).filter(is_served) else {
             return;
         };
-        for (since, question) in std::mem::take(&mut served.waiting) {
+        for (since, request) in std::mem::take(&mut served.waiting) {
             // Else its session has refused it, or is about to: it must not take effect now.
-            if !question.ask.must_be_answered() || turn.now.steady < since + WAIT_MAX {
-                self.consider(since, question, turn);
+            if !request.kind.can_time_out() || step.now.monotonic < since + REQUEST_TIMEOUT {
+                self.process_request(since, request, step);
             }
         }
     }
 
-    fn consider(&mut self, since: Duration, question: Question, turn: &mut Turn<'_>) {
-        let (session, id, queue) = (question.session, question.id, question.queue);
-        let waited = turn.now.steady.saturating_sub(since);
-        let answered = self.with(queue, turn, |served, around| {
-            let may_answer = served.may_answer(&question, waited, around);
-            match may_answer.then(|| served.answer(&question, around)) {
-                None | Some(Answered::Later) => {
-                    served.waiting.push((since, question.clone()));
-                    Answered::Later
+    fn process_request(
+        &mut self,
+        since: Duration,
+        request: QueueRequest,
+        step: &mut StepContext<'_>,
+    ) {
+        let (session, id, queue) = (request.session, request.id, request.queue);
+        let waited = step.now.monotonic.saturating_sub(since);
+        let disposition = self.with_queue(queue, step, |served, context| {
+            let can_respond = served.can_respond(&request, waited, context);
+            match can_respond.then(|| served.execute(&request, context)) {
+                None | Some(Disposition::Later) => {
+                    served.waiting.push((since, request.clone()));
+                    Disposition::Later
                 }
-                Some(answered) => answered,
+                Some(disposition) => disposition,
             }
         });
-        match answered.unwrap_or(Answered::Now(Answer::NotHere)) {
-            Answered::Now(answer) => turn.out.outbox.answer(session, id, answer),
-            Answered::Already | Answered::Later => {}
-            Answered::WhenApplied(answer) => {
-                self.when_applied(Due::Answer(session, id, answer), turn)
+        match disposition.unwrap_or(Disposition::Now(QueueResponse::NotLeader)) {
+            Disposition::Now(response) => step.out.outbox.respond(session, id, response),
+            Disposition::Handled | Disposition::Later => {}
+            Disposition::WhenApplied(response) => {
+                self.defer_until_applied(DeferredAction::Respond(session, id, response), step)
             }
-            Answered::WhenUnused => self.delete_unused(queue, None, Some((session, id)), turn),
+            Disposition::WhenUnused => self.delete_unused(queue, None, Some((session, id)), step),
             // Messages on their way through the log count, too.
-            Answered::WhenDeleted => self.when_applied(Due::Deletion(question), turn),
+            Disposition::WhenDeleted => {
+                self.defer_until_applied(DeferredAction::Delete(request), step)
+            }
         }
     }
 }
@@ -139,25 +147,25 @@ impl Leader {
 /// Whether a question makes one void that still waits. A session that is not sure whether it was
 /// heard asks again. And a getter's next get shows that another leader has answered its last, whose
 /// message would go back to be overtaken.
-fn replaces(question: &Question, earlier: &Question) -> bool {
+fn supersedes(request: &QueueRequest, earlier: &QueueRequest) -> bool {
     let is_next_get = matches!(
-        (&question.ask, &earlier.ask),
-        (Ask::Get { consumer: now, .. }, Ask::Get { consumer: before, .. }) if now == before
+        (&request.kind, &earlier.kind),
+        (QueueRequestKind::Get { consumer: now, .. }, QueueRequestKind::Get { consumer: before, .. }) if now == before
     );
-    question.session == earlier.session
-        && (question.id == earlier.id || is_next_get && question.id > earlier.id)
+    request.session == earlier.session
+        && (request.id == earlier.id || is_next_get && request.id > earlier.id)
 }
 
-impl Served {
+impl ServedQueue {
     /// Around a change of leader a session may ask a get twice. The first answer is on its way, and
     /// a second message would go back, to be overtaken by the next get.
-    fn has_answered(&self, question: &Question) -> bool {
+    fn is_duplicate_get(&self, request: &QueueRequest) -> bool {
         let (
             session,
-            Ask::Get {
+            QueueRequestKind::Get {
                 consumer: number, ..
             },
-        ) = (question.session, &question.ask)
+        ) = (request.session, &request.kind)
         else {
             return false;
         };
@@ -165,99 +173,106 @@ impl Served {
             session,
             number: *number,
         });
-        last.is_some_and(|last| *last >= question.id)
+        last.is_some_and(|last| *last >= request.id)
     }
 
-    fn may_answer(
+    fn can_respond(
         &mut self,
-        question: &Question,
+        request: &QueueRequest,
         waited: Duration,
-        around: &mut Surroundings<'_>,
+        context: &mut QueueContext<'_>,
     ) -> bool {
-        let Question { session, ask, .. } = question;
-        let is_get = matches!(ask, Ask::Get { .. });
-        if !ask.depends_on_consumers(self.definition.auto_delete) {
+        let QueueRequest { session, kind, .. } = request;
+        let is_get = matches!(kind, QueueRequestKind::Get { .. });
+        if !kind.depends_on_consumers(self.definition.auto_delete) {
             return true;
         }
         // A use that was answered now would not keep the queue.
-        if self.unused.is_renewing || (self.deletions > 0 && ask.is_use()) {
+        if self.idle.is_resetting || (self.deletions > 0 && kind.resets_idle_timer()) {
             return false;
         }
-        match self.queue.service() {
-            Service::Suspended => return planted!(AnswersTooEarly),
-            Service::Unused if is_get => return false,
-            Service::Unused | Service::Full => {}
+        match self.queue.mode() {
+            ServiceMode::Suspended => return planted!(AnswersTooEarly),
+            ServiceMode::NotInUse if is_get => return false,
+            ServiceMode::NotInUse | ServiceMode::Full => {}
         }
-        if let Some(number) = ask.consumer().filter(|_| is_get) {
+        if let Some(number) = kind.consumer().filter(|_| is_get) {
             let session = *session;
             self.queue
-                .begin_anew(ConsumerId { session, number }, around);
+                .reset_if_disconnected(ConsumerId { session, number }, context);
         }
-        self.queue.prepare_answer(around);
+        self.queue.prepare_response(context);
         if is_get {
             return !(self.queue.is_busy()
                 || self.queue.is_behind()
-                || self.queue.awaits_head(around));
+                || self.queue.awaits_head(context));
         }
-        let is_early = self.queue.is_behind() || (self.queue.is_busy() && *ask == Ask::Count);
-        !is_early || waited >= COUNT_WAIT_MAX
+        let is_early =
+            self.queue.is_behind() || (self.queue.is_busy() && *kind == QueueRequestKind::Count);
+        !is_early || waited >= CATCH_UP_TIMEOUT
     }
 
-    fn answer(&mut self, question: &Question, around: &mut Surroundings<'_>) -> Answered {
-        let session = question.session;
+    fn execute(&mut self, request: &QueueRequest, context: &mut QueueContext<'_>) -> Disposition {
+        let session = request.session;
         let id = |number: &u32| ConsumerId {
             session,
             number: *number,
         };
-        if question.ask.is_use() {
-            self.unused.since_ms = around.now_ms();
+        if request.kind.resets_idle_timer() {
+            self.idle.since_ms = context.now_ms();
         }
-        match &question.ask {
-            Ask::Count => Answered::Now(self.counted()),
-            Ask::Ages { consumer, ages } => {
-                self.queue.weigh_claims(id(consumer), ages, around);
-                self.queue.backdate(id(consumer), ages, around.now_ms());
-                Answered::Already
+        match &request.kind {
+            QueueRequestKind::Count => Disposition::Now(self.counts_response()),
+            QueueRequestKind::UnackedAges { consumer, ages } => {
+                self.queue.resolve_claims(id(consumer), ages, context);
+                self.queue.backdate(id(consumer), ages, context.now_ms());
+                Disposition::Handled
             }
-            Ask::Terms { consumer, terms } => {
-                self.terms.insert(id(consumer), *terms);
-                Answered::Already
+            QueueRequestKind::ConsumerOptions { consumer, options } => {
+                self.consumer_options.insert(id(consumer), *options);
+                Disposition::Handled
             }
-            Ask::Consume {
+            QueueRequestKind::Consume {
                 consumer,
                 subscription,
                 ..
-            } => self.attach(question, id(consumer), Some(*subscription), None, around),
-            Ask::Reattach {
+            } => self.attach(request, id(consumer), Some(*subscription), None, context),
+            QueueRequestKind::Reattach {
                 consumer,
                 subscription,
-                holds,
+                unacked,
             } => {
-                let holds = if planted!(HoldsIgnored) {
+                let unacked = if planted!(HoldsIgnored) {
                     &[]
                 } else {
-                    &holds[..]
+                    &unacked[..]
                 };
-                self.attach(question, id(consumer), *subscription, Some(holds), around)
+                self.attach(request, id(consumer), *subscription, Some(unacked), context)
             }
-            Ask::Cancel { consumer } if self.queue.cancel(id(consumer)) => Answered::WhenUnused,
-            Ask::Cancel { .. } | Ask::Fence => Answered::Now(Answer::Done),
-            Ask::Get { consumer, no_ack } => {
-                self.last_gets.insert(id(consumer), question.id);
-                Answered::Now(self.get(id(consumer), *no_ack, around))
+            QueueRequestKind::Cancel { consumer } if self.queue.cancel(id(consumer)) => {
+                Disposition::WhenUnused
             }
-            Ask::Purge => Answered::WhenApplied(Answer::Counted(self.queue.purge())),
-            Ask::Delete { .. } => {
+            QueueRequestKind::Cancel { .. } | QueueRequestKind::Fence => {
+                Disposition::Now(QueueResponse::Done)
+            }
+            QueueRequestKind::Get { consumer, no_ack } => {
+                self.last_gets.insert(id(consumer), request.id);
+                Disposition::Now(self.get(id(consumer), *no_ack, context))
+            }
+            QueueRequestKind::Purge => {
+                Disposition::WhenApplied(QueueResponse::MessageCount(self.queue.purge()))
+            }
+            QueueRequestKind::Delete { .. } => {
                 self.deletions += 1;
-                Answered::WhenDeleted
+                Disposition::WhenDeleted
             }
-            Ask::Operate(operation) => self.operate(operation, around),
+            QueueRequestKind::Admin(operation) => self.execute_operation(operation, context),
         }
     }
 
-    pub(super) fn counted(&self) -> Answer {
+    pub(super) fn counts_response(&self) -> QueueResponse {
         let counts = self.queue.counts();
-        Answer::Counts {
+        QueueResponse::Counts {
             messages: counts.ready,
             consumers: counts.consumers,
         }
@@ -266,111 +281,129 @@ impl Served {
     /// A consumer comes, or comes back with the messages that it `holds`.
     fn attach(
         &mut self,
-        question: &Question,
+        request: &QueueRequest,
         consumer: ConsumerId,
         subscription: Option<Subscription>,
-        holds: Option<&[u64]>,
-        around: &mut Surroundings<'_>,
-    ) -> Answered {
-        let terms = self.terms.remove(&consumer).unwrap_or_default();
+        unacked: Option<&[u64]>,
+        context: &mut QueueContext<'_>,
+    ) -> Disposition {
+        let options = self.consumer_options.remove(&consumer).unwrap_or_default();
         // A message whose answer is still on its way goes back now, and is to be got again.
         self.last_gets.remove(&consumer);
         // The answer goes before the first delivery.
-        around
+        context
             .outbox()
-            .answer(consumer.session, question.id, Answer::Done);
-        let at = around.outbox().events(consumer.session).len() - 1;
-        let attached = match (subscription, holds) {
+            .respond(consumer.session, request.id, QueueResponse::Done);
+        let at = context.outbox().events(consumer.session).len() - 1;
+        let attached = match (subscription, unacked) {
             (Some(subscription), None) => self
                 .queue
-                .consume(consumer, subscription, terms, around)
-                .map(|()| Answer::Done),
-            (_, holds) => (self.queue.reattach(
+                .consume(consumer, subscription, options, context)
+                .map(|()| QueueResponse::Done),
+            (_, unacked) => (self.queue.reattach(
                 consumer,
                 subscription,
-                terms,
-                holds.unwrap_or_default(),
-                around,
+                options,
+                unacked.unwrap_or_default(),
+                context,
             ))
-            .map(|lost| Answer::Attached { lost }),
+            .map(|lost| QueueResponse::Attached { lost }),
         };
-        let (id, answer) = (
-            question.id,
+        let (id, response) = (
+            request.id,
             attached.unwrap_or_else(|_| self.refusal(403, "in exclusive use")),
         );
-        around.outbox().events(consumer.session)[at] = ToSession::Answer { id, answer };
-        if holds.is_some() && self.queue.has_claims() {
+        context.outbox().events(consumer.session)[at] = ToSession::Response { id, response };
+        if unacked.is_some() && self.queue.has_claims() {
             self.reattaches.insert(consumer, id);
         }
-        Answered::Already
+        Disposition::Handled
     }
 
     /// Answers once more those who have claimed messages in vain.
-    pub(super) fn close_claims(&mut self, around: &mut Surroundings<'_>) {
+    pub(super) fn close_claims(&mut self, context: &mut QueueContext<'_>) {
         let reattaches = std::mem::take(&mut self.reattaches);
         for (consumer, lost) in self.queue.close_claims() {
             if let Some(&id) = reattaches.get(&consumer) {
-                let answer = Answer::Attached { lost };
-                around.outbox().answer(consumer.session, id, answer);
+                let response = QueueResponse::Attached { lost };
+                context.outbox().respond(consumer.session, id, response);
             }
         }
     }
 
-    fn get(&mut self, id: ConsumerId, no_ack: bool, around: &mut Surroundings<'_>) -> Answer {
-        if self.queue.rules().quorum && self.queue.rules().single_active_consumer {
-            let why = "basic.get operations are not supported by quorum queues with single active consumer";
-            let text = format!("cannot obtain access to locked {}. {why}", self.text());
-            return Answer::Refused { code: 405, text };
+    fn get(
+        &mut self,
+        id: ConsumerId,
+        no_ack: bool,
+        context: &mut QueueContext<'_>,
+    ) -> QueueResponse {
+        if self.queue.settings().quorum && self.queue.settings().single_active_consumer {
+            let reason = "basic.get operations are not supported by quorum queues with single active consumer";
+            let text = format!(
+                "cannot obtain access to locked {}. {reason}",
+                self.description()
+            );
+            return QueueResponse::Refused { code: 405, text };
         }
-        match around.catch(|around| self.queue.get(id, no_ack, around)) {
-            Some(deliveries) => Answer::Got {
+        match context.capture_delivery(|context| self.queue.get(id, no_ack, context)) {
+            Some(deliveries) => QueueResponse::GetOk {
                 remaining: self.queue.counts().ready,
                 deliveries,
             },
-            None => Answer::Empty,
+            None => QueueResponse::Empty,
         }
     }
 
-    fn operate(&mut self, operation: &Operation, around: &mut Surroundings<'_>) -> Answered {
+    fn execute_operation(
+        &mut self,
+        operation: &QueueOperation,
+        context: &mut QueueContext<'_>,
+    ) -> Disposition {
         let queue = &mut self.queue;
-        Answered::WhenApplied(match operation {
-            Operation::Look {
-                shelf,
-                behind,
+        Disposition::WhenApplied(match operation {
+            QueueOperation::Browse {
+                set,
+                after,
                 before,
                 count,
             } => {
-                let messages = queue.look(*shelf, (*behind, *before), *count, around);
+                let messages = queue.browse(*set, (*after, *before), *count, context);
                 let next = queue.next();
-                let found = |messages| Answered::Now(Answer::Found { messages, next });
-                return messages.map_or(Answered::Later, found);
+                let respond =
+                    |messages| Disposition::Now(QueueResponse::Browsed { messages, next });
+                return messages.map_or(Disposition::Later, respond);
             }
-            Operation::Pause(paused) => {
+            QueueOperation::Pause(paused) => {
                 queue.set_paused(*paused);
-                Answer::Done
+                QueueResponse::Done
             }
-            Operation::Remove { shelf, positions } => {
-                Answer::Counted(queue.remove_from(*shelf, positions, around))
+            QueueOperation::Remove { set, positions } => {
+                QueueResponse::MessageCount(queue.remove_from(*set, positions, context))
             }
-            Operation::Unpark { positions } => Answer::Counted(queue.unpark(positions, around)),
+            QueueOperation::Unpark { positions } => {
+                QueueResponse::MessageCount(queue.unpark(positions, context))
+            }
         })
     }
 
     /// These consumers and getters are gone, or will ask anew: nothing is done for them later.
-    pub(super) fn withdraw(&mut self, gone: RangeInclusive<ConsumerId>) {
-        self.terms.retain(|id, _| !gone.contains(id));
-        let last_gets = self.last_gets.extract_if(gone.clone(), |_, _| true);
+    pub(super) fn discard_requests(&mut self, consumers: RangeInclusive<ConsumerId>) {
+        self.consumer_options
+            .retain(|id, _| !consumers.contains(id));
+        let last_gets = self.last_gets.extract_if(consumers.clone(), |_, _| true);
         last_gets.for_each(drop);
-        self.waiting.retain(|(_, Question { session, ask, .. })| {
-            let session = *session;
-            !ask.consumer()
-                .is_some_and(|number| gone.contains(&ConsumerId { session, number }))
-        });
+        self.waiting
+            .retain(|(_, QueueRequest { session, kind, .. })| {
+                let session = *session;
+                !kind
+                    .consumer()
+                    .is_some_and(|number| consumers.contains(&ConsumerId { session, number }))
+            });
     }
 
     /// Whether a session has a consumer or getter here, or is about to.
-    pub(super) fn knows(&self, session: SessionId) -> bool {
-        self.queue.knows(session)
+    pub(super) fn has_session(&self, session: SessionId) -> bool {
+        self.queue.has_session(session)
             || self.waiting.iter().any(|(_, q)| q.session == session)
             || self.last_gets.range(consumers_of(session)).next().is_some()
     }

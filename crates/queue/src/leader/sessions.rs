@@ -1,51 +1,57 @@
 //! Sessions end, lose their link, and come back over another one.
 
-use super::served::Served;
-use super::surroundings::Surroundings;
-use super::{Leader, Turn};
-use crate::calls::{Call, ConsumerCall};
-use crate::cause::Cause;
+use super::served::ServedQueue;
+use super::surroundings::QueueContext;
+use super::{QueueLeader, StepContext};
+use crate::calls::{ConsumerControl, ControlAction};
+use crate::cause::ChangeCause;
 use crate::queue::consumers_of;
 use warren_model::{Credit, Incarnation, NodeId, QueueId, SessionId};
 
 /// A session's list of queues is not searched for deleted ones while it is no longer than this.
-const QUEUES_UNSEARCHED: usize = 64;
+const PRUNE_SLACK: usize = 64;
 
-impl Leader {
+impl QueueLeader {
     /// Something about a consumer that needs no answer.
-    pub fn call(&mut self, call: &ConsumerCall, turn: &mut Turn<'_>) {
+    pub fn handle_control(&mut self, call: &ConsumerControl, step: &mut StepContext<'_>) {
         let id = call.consumer;
-        let was_last = self.with(call.queue, turn, |served, around| {
-            match call.call {
-                Call::Credit(bytes) => served.queue.credit(id, Credit { bytes }, around),
-                Call::Grant(count) => served.queue.grant(id, count, around),
-                Call::ByLeave(by_leave) => served.queue.set_by_leave(id, by_leave, around),
-                Call::Release => {
-                    served.withdraw(id..=id);
-                    return served.queue.release(id, around);
+        let was_last = self.with_queue(call.queue, step, |served, context| {
+            match call.action {
+                ControlAction::Credit(bytes) => {
+                    served.queue.add_credit(id, Credit { bytes }, context)
+                }
+                ControlAction::GrantPermits(count) => {
+                    served.queue.grant_permits(id, count, context)
+                }
+                ControlAction::SetNeedsPermits(needs_permits) => {
+                    served.queue.set_needs_permits(id, needs_permits, context)
+                }
+                ControlAction::Release => {
+                    served.discard_requests(id..=id);
+                    return served.queue.release(id, context);
                 }
             }
             false
         });
         if was_last == Some(true) {
-            self.delete_unused(call.queue, Some(id.session), None, turn);
+            self.delete_unused(call.queue, Some(id.session), None, step);
         }
     }
 
     /// A session has a consumer or getter at a queue. Deleted queues leave its list when they are
     /// most of it: a deletion does not know whose lists it is on.
-    pub(super) fn note_use(&mut self, session: SessionId, queue: QueueId) {
+    pub(super) fn track_session_queue(&mut self, session: SessionId, queue: QueueId) {
         let used = self.sessions.entry(session).or_default();
-        if used.insert(queue) && used.len() > 2 * self.queues.len() + QUEUES_UNSEARCHED {
+        if used.insert(queue) && used.len() > 2 * self.queues.len() + PRUNE_SLACK {
             used.retain(|id| self.queues.contains_key(id));
         }
     }
 
     /// A session is over.
-    pub fn session_gone(&mut self, session: SessionId, turn: &mut Turn<'_>) {
-        self.resume_batches(Some(session), turn);
-        self.leave(session, Cause::ChannelLost, turn);
-        self.forget_batches(session, turn);
+    pub fn session_gone(&mut self, session: SessionId, step: &mut StepContext<'_>) {
+        self.resume_batches(Some(session), step);
+        self.remove_session(session, ChangeCause::ChannelLost, step);
+        self.propose_session_end(session, step);
     }
 
     /// A node's incarnations up to this one have ended, and their sessions with them.
@@ -53,43 +59,43 @@ impl Leader {
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         for session in self.sessions_of(node) {
             if session.incarnation <= incarnation {
-                self.leave(session, Cause::NodeLost, turn);
+                self.remove_session(session, ChangeCause::NodeLost, step);
             }
         }
-        self.end_batches(node, incarnation, turn);
+        self.propose_incarnation_end(node, incarnation, step);
     }
 
     /// The link to a node broke. Its sessions come back to a shard's queues and say what they hold;
     /// from other queues they are gone.
-    pub fn link_lost(&mut self, node: NodeId, turn: &mut Turn<'_>) {
+    pub fn link_lost(&mut self, node: NodeId, step: &mut StepContext<'_>) {
         for session in self.sessions_of(node) {
             if self.term.is_none() {
-                self.leave(session, Cause::NodeLost, turn);
+                self.remove_session(session, ChangeCause::NodeLost, step);
             }
-            self.in_queues_of(session, turn, |served, _| {
-                served.withdraw(consumers_of(session));
-                served.queue.session_away(session);
+            self.for_session_queues(session, step, |served, _| {
+                served.discard_requests(consumers_of(session));
+                served.queue.session_disconnected(session);
                 false
             });
         }
     }
 
     /// All sessions of a node have attached their consumers: those that are still away are gone.
-    pub(super) fn sessions_back(&mut self, node: NodeId, turn: &mut Turn<'_>) {
+    pub(super) fn finish_reattach(&mut self, node: NodeId, step: &mut StepContext<'_>) {
         for session in self.sessions_of(node) {
-            self.in_queues_of(session, turn, |served, around| {
-                served.queue.session_back(session, around)
+            self.for_session_queues(session, step, |served, context| {
+                served.queue.session_reconnected(session, context)
             });
             // It may have ended while it could not say so.
             let queues = self.sessions.entry(session).or_default();
             queues.retain(|id| {
                 self.queues
                     .get(id)
-                    .is_some_and(|served| served.knows(session))
+                    .is_some_and(|served| served.has_session(session))
             });
             if queues.is_empty() {
                 self.sessions.remove(&session);
@@ -97,10 +103,15 @@ impl Leader {
         }
     }
 
-    fn leave(&mut self, session: SessionId, cause: Cause, turn: &mut Turn<'_>) {
-        self.in_queues_of(session, turn, |served, around| {
-            served.withdraw(consumers_of(session));
-            served.queue.session_gone(session, cause, around)
+    fn remove_session(
+        &mut self,
+        session: SessionId,
+        cause: ChangeCause,
+        step: &mut StepContext<'_>,
+    ) {
+        self.for_session_queues(session, step, |served, context| {
+            served.discard_requests(consumers_of(session));
+            served.queue.session_gone(session, cause, context)
         });
         self.sessions.remove(&session);
     }
@@ -114,15 +125,15 @@ impl Leader {
     }
 
     /// `act` says whether a queue has lost its last consumer.
-    fn in_queues_of(
+    fn for_session_queues(
         &mut self,
         session: SessionId,
-        turn: &mut Turn<'_>,
-        act: impl Fn(&mut Served, &mut Surroundings<'_>) -> bool,
+        step: &mut StepContext<'_>,
+        act: impl Fn(&mut ServedQueue, &mut QueueContext<'_>) -> bool,
     ) {
         for id in self.sessions.get(&session).cloned().unwrap_or_default() {
-            if self.with(id, turn, &act) == Some(true) {
-                self.delete_unused(id, Some(session), None, turn);
+            if self.with_queue(id, step, &act) == Some(true) {
+                self.delete_unused(id, Some(session), None, step);
             }
         }
     }

@@ -1,63 +1,68 @@
 //! A leader's turn as one of its queues sees it: the outbox for its deliveries, and the newest
 //! entries and the contents of a read for its records.
 
-use super::reads::{Contents, Source};
-use super::served::Served;
-use super::{DeadLetters, Now, Outbox, Output, Turn, World};
+use super::reads::{DiskReadResult, RecordSource};
+use super::served::ServedQueue;
+use super::{DeadLetterBatch, LeaderEnv, LeaderOutput, Outbox, StepContext, StepTime};
 use crate::calls::{Deliveries, ToSession};
 use crate::entry::record_at;
-use crate::index::{Extent, Location};
-use crate::queue::{Context, DeadLetter, Delivery, Record, Records, Sink, Want};
-use crate::shard::Shard;
+use crate::index::{Extent, ExtentLocation};
+use crate::queue::{
+    DeadLetter, Delivery, EventSink, QueueEnv, Record, RecordBuffer, WantedRecords,
+};
+use crate::shard::ShardState;
 use crate::stored;
 use bytes::Bytes;
 use std::ops::Range;
-use warren_model::head::Head;
+use warren_model::head::RecordMetadata;
 use warren_model::{ConsumerId, QueueId};
 
-pub(super) struct Surroundings<'a> {
+pub(super) struct QueueContext<'a> {
     queue: QueueId,
     term: u64,
-    now: Now,
-    state: &'a Shard,
-    world: &'a dyn World,
-    contents: Option<&'a Contents>,
-    out: &'a mut Output,
-    letters: Vec<DeadLetter>,
+    now: StepTime,
+    state: &'a ShardState,
+    env: &'a dyn LeaderEnv,
+    read_result: Option<&'a DiskReadResult>,
+    out: &'a mut LeaderOutput,
+    dead_letters: Vec<DeadLetter>,
     /// While a get is answered: takes the delivery.
-    got: Option<Deliveries>,
+    captured: Option<Deliveries>,
 }
 
-impl<'a> Surroundings<'a> {
+impl<'a> QueueContext<'a> {
     #[inline]
-    pub(super) fn new(queue: QueueId, term: u64, turn: &'a mut Turn<'_>) -> Self {
+    pub(super) fn new(queue: QueueId, term: u64, step: &'a mut StepContext<'_>) -> Self {
         Self {
             queue,
             term,
-            now: turn.now,
-            state: turn.state,
-            world: turn.world,
-            contents: None,
-            out: turn.out,
-            letters: Vec::new(),
-            got: None,
+            now: step.now,
+            state: step.state,
+            env: step.env,
+            read_result: None,
+            out: step.out,
+            dead_letters: Vec::new(),
+            captured: None,
         }
     }
 
     /// The same with records from the disk.
-    pub(super) fn with(self, contents: &'a Contents) -> Self {
-        let contents = Some(contents);
-        Self { contents, ..self }
+    pub(super) fn with_read_result(self, read_result: &'a DiskReadResult) -> Self {
+        let read_result = Some(read_result);
+        Self {
+            read_result,
+            ..self
+        }
     }
 
     /// Passes the queue's dead letters on.
     #[inline]
-    pub(super) fn finish(self, served: &Served) {
-        if !self.letters.is_empty() {
-            self.out.dead_letters.push(DeadLetters {
+    pub(super) fn finish(self, served: &ServedQueue) {
+        if !self.dead_letters.is_empty() {
+            self.out.dead_letters.push(DeadLetterBatch {
                 queue: self.queue,
                 definition: served.definition.clone(),
-                letters: self.letters,
+                letters: self.dead_letters,
             });
         }
     }
@@ -67,32 +72,42 @@ impl<'a> Surroundings<'a> {
     }
 
     /// The delivery that `get` makes, if it says that it has made one.
-    pub(super) fn catch(&mut self, get: impl FnOnce(&mut Self) -> bool) -> Option<Deliveries> {
-        self.got = Some(Deliveries::of_term(self.term));
+    pub(super) fn capture_delivery(
+        &mut self,
+        get: impl FnOnce(&mut Self) -> bool,
+    ) -> Option<Deliveries> {
+        self.captured = Some(Deliveries::for_term(self.term));
         let found = get(self);
-        self.got.take().filter(|_| found)
+        self.captured.take().filter(|_| found)
     }
 
     fn entry(&self, index: u64) -> Option<&'a Bytes> {
-        let read = || self.contents?.get(Source::Entry(index));
-        self.world.recent(index).or_else(read)
+        let read = || self.read_result?.get(RecordSource::Entry(index));
+        self.env.recent_entry(index).or_else(read)
     }
 
     /// Adds an extent's wanted records. False if no more are to follow.
-    fn read_store(&self, extent: &Extent, want: &Want, records: &mut Records) -> bool {
-        let (mut block, mut found, mut goes_on) = (Vec::new(), Vec::new(), true);
-        for (position, _) in live(extent, &want.positions) {
-            let source = Source::Stored(self.queue, position);
-            let value = self.contents.and_then(|contents| contents.get(source));
+    fn read_store(
+        &self,
+        extent: &Extent,
+        want: &WantedRecords,
+        records: &mut RecordBuffer,
+    ) -> bool {
+        let (mut block, mut found, mut has_more) = (Vec::new(), Vec::new(), true);
+        for (position, _) in live_positions(extent, &want.positions) {
+            let source = RecordSource::Stored(self.queue, position);
+            let value = self
+                .read_result
+                .and_then(|read_result| read_result.get(source));
             let Some((record, arrived_ms)) = value.map(|value| stored::split(value)) else {
-                goes_on = false;
+                has_more = false;
                 break;
             };
             let (offset, len) = (block.len() as u32, record.len() as u32);
             found.push((position, offset, len, arrived_ms));
             block.extend_from_slice(record);
             if want.bytes == 0 {
-                goes_on = false;
+                has_more = false;
                 break;
             }
         }
@@ -106,7 +121,7 @@ impl<'a> Surroundings<'a> {
             };
             records.push(position, &record);
         }
-        goes_on
+        has_more
     }
 }
 
@@ -115,16 +130,16 @@ impl<'a> Surroundings<'a> {
 fn read_entry(
     extent: &Extent,
     (block, items_at, block_at): (&Bytes, u32, u32),
-    want: &Want,
-    records: &mut Records,
+    want: &WantedRecords,
+    records: &mut RecordBuffer,
 ) -> bool {
-    live(extent, &want.positions).all(|(position, n)| {
+    live_positions(extent, &want.positions).all(|(position, n)| {
         record_at(block, items_at, block_at, n).is_some_and(|(offset, len)| {
             let record = Record {
                 block,
                 offset,
                 len,
-                arrived_ms: extent.traits.arrived_ms,
+                arrived_ms: extent.summary.arrived_ms,
             };
             records.push(position, &record);
             records.bytes() < 4 * want.bytes as u64
@@ -133,24 +148,27 @@ fn read_entry(
 }
 
 /// Position and number of an extent's messages that are still there, among these positions.
-pub(super) fn live(extent: &Extent, positions: &Range<u64>) -> impl Iterator<Item = (u64, u32)> {
+pub(super) fn live_positions(
+    extent: &Extent,
+    positions: &Range<u64>,
+) -> impl Iterator<Item = (u64, u32)> {
     (positions.start.max(extent.first)..positions.end.min(extent.end()))
         .map(|position| (position, (position - extent.first) as u32))
-        .filter(|(_, n)| extent.has(*n))
+        .filter(|(_, n)| extent.is_live(*n))
 }
 
-impl Context for Surroundings<'_> {
+impl QueueEnv for QueueContext<'_> {
     #[inline]
     fn now_ms(&self) -> u64 {
         self.now.wall_ms
     }
 
-    fn rules_are_current(&self) -> bool {
-        self.now.table_is_current || !self.now.has_rules()
+    fn settings_are_current(&self) -> bool {
+        self.now.table_is_current || !self.now.settings_enabled()
     }
 
-    fn read(&mut self, want: &Want) -> Records {
-        let (mut records, mut unsealed) = (Records::default(), None);
+    fn read(&mut self, want: &WantedRecords) -> RecordBuffer {
+        let (mut records, mut unfinished) = (RecordBuffer::default(), None);
         let index = self.state.queue(self.queue);
         let Some(index) = index.filter(|index| index.find(want.positions.start).is_some()) else {
             return records;
@@ -158,41 +176,41 @@ impl Context for Surroundings<'_> {
         let extents = index.extents_from(want.positions.start);
         for extent in extents.take_while(|extent| extent.first < want.positions.end) {
             let entry = match extent.location {
-                Location::Entry { index, .. } => Some(index),
-                Location::Stored => None,
+                ExtentLocation::Entry { index, .. } => Some(index),
+                ExtentLocation::Stored => None,
             };
-            if let Some((_, block)) = unsealed.take_if(|(index, _)| Some(*index) != entry) {
-                records.seal(block);
+            if let Some((_, block)) = unfinished.take_if(|(index, _)| Some(*index) != entry) {
+                records.finish_block(block);
             }
-            let goes_on = match extent.location {
-                Location::Entry {
+            let has_more = match extent.location {
+                ExtentLocation::Entry {
                     index,
                     items_at,
                     block_at,
                 } => self.entry(index).is_some_and(|block| {
-                    unsealed = Some((index, block));
+                    unfinished = Some((index, block));
                     read_entry(extent, (block, items_at, block_at), want, &mut records)
                 }),
-                Location::Stored => self.read_store(extent, want, &mut records),
+                ExtentLocation::Stored => self.read_store(extent, want, &mut records),
             };
-            if !goes_on {
+            if !has_more {
                 break;
             }
         }
-        if let Some((_, block)) = unsealed {
-            records.seal(block);
+        if let Some((_, block)) = unfinished {
+            records.finish_block(block);
         }
         records
     }
 
-    fn indexed(&self, position: u64) -> Option<(Head, u64)> {
+    fn estimate_from_index(&self, position: u64) -> Option<(RecordMetadata, u64)> {
         let (extent, n) = self.state.queue(self.queue)?.find(position)?;
-        let head = Head {
+        let head = RecordMetadata {
             body_bytes: extent.body_bytes_of(1) as u32,
-            priority: extent.traits.priority(n),
-            ..Head::default()
+            priority: extent.summary.priority(n),
+            ..RecordMetadata::default()
         };
-        Some((head, extent.traits.arrived_ms))
+        Some((head, extent.summary.arrived_ms))
     }
 
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64) {
@@ -201,33 +219,33 @@ impl Context for Surroundings<'_> {
             return (Some(0), positions.start + 1);
         };
         let is_whole = extent.first == positions.start && extent.end() <= positions.end;
-        let is_known = is_whole && extent.traits.arrived_ms > 0;
+        let is_known = is_whole && extent.summary.arrived_ms > 0;
         (
-            is_known.then_some(extent.traits.body_bytes),
+            is_known.then_some(extent.summary.body_bytes),
             extent.end().min(positions.end),
         )
     }
 }
 
-impl Sink for Surroundings<'_> {
+impl EventSink for QueueContext<'_> {
     #[inline]
     fn deliver(&mut self, to: ConsumerId, delivery: &Delivery<'_>) {
-        match &mut self.got {
+        match &mut self.captured {
             None => self.out.outbox.deliver(self.term, to, delivery),
             Some(got) => got.push(to.number, delivery),
         }
     }
 
-    fn ask(&mut self, to: ConsumerId) {
+    fn request_permits(&mut self, to: ConsumerId) {
         let consumer = to.number;
         self.outbox()
-            .push(to.session, ToSession::AskLeave { consumer });
+            .push(to.session, ToSession::RequestPermits { consumer });
     }
 
-    fn give_back(&mut self, to: ConsumerId, unused: u32) {
+    fn return_permits(&mut self, to: ConsumerId, unused: u32) {
         let consumer = to.number;
         self.outbox()
-            .push(to.session, ToSession::GiveBack { consumer, unused });
+            .push(to.session, ToSession::ReturnPermits { consumer, unused });
     }
 
     fn cancelled(&mut self, to: ConsumerId) {
@@ -254,7 +272,7 @@ impl Sink for Surroundings<'_> {
         );
     }
 
-    fn dead_letter(&mut self, letter: DeadLetter) {
-        self.letters.push(letter);
+    fn dead_letter(&mut self, dead_letter: DeadLetter) {
+        self.dead_letters.push(dead_letter);
     }
 }

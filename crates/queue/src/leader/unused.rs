@@ -5,19 +5,19 @@
 //! the queue.
 //! Invariant: a use is answered only when the log has the time at 0, so no queue expires early.
 
-use super::proposals::Due;
-use super::{Leader, Purpose, Turn};
-use crate::mark::after;
-use warren_model::{Level, QueueId, planted};
+use super::proposals::DeferredAction;
+use super::{DeletionReason, QueueLeader, StepContext};
+use crate::mark::deadline_after;
+use warren_model::{FeatureLevel, QueueId, planted};
 
 /// How soon an expired queue looks again whether its rules are known to be the newest.
-const STALE_RULES_PAUSE_MS: u64 = 500;
+const STALE_SETTINGS_RETRY_MS: u64 = 500;
 /// The log is told so many times on a queue's way to its end, and once a second at most.
-const STEPS: u64 = 16;
-const STEP_MS_MIN: u64 = 1000;
+const LOG_INTERVALS: u64 = 16;
+const LOG_INTERVAL_MIN_MS: u64 = 1000;
 
 #[derive(Debug)]
-pub(super) struct Unused {
+pub(super) struct IdleTimer {
     /// The last consumer, get or declare.
     pub(super) since_ms: u64,
     /// Since when the leader has not been able to answer, if so.
@@ -25,16 +25,16 @@ pub(super) struct Unused {
     /// The time that was proposed last.
     logged_ms: u64,
     /// A time of 0 is on its way through the log.
-    pub(super) is_renewing: bool,
+    pub(super) is_resetting: bool,
 }
 
-impl Unused {
+impl IdleTimer {
     pub(super) fn new(now_ms: u64, logged_ms: u64) -> Self {
         Self {
             since_ms: now_ms.saturating_sub(logged_ms),
             stopped_ms: None,
             logged_ms,
-            is_renewing: false,
+            is_resetting: false,
         }
     }
 
@@ -48,70 +48,85 @@ impl Unused {
     }
 
     pub(super) fn is_in_log(&self) -> bool {
-        self.logged_ms > 0 || self.is_renewing
+        self.logged_ms > 0 || self.is_resetting
     }
 }
 
-impl Leader {
+impl QueueLeader {
     /// A queue is used now.
-    pub(super) fn renew(&mut self, id: QueueId, turn: &mut Turn<'_>) {
+    pub(super) fn reset_idle_timer(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         let Some(served) = self.queues.get_mut(&id) else {
             return;
         };
-        served.unused.since_ms = turn.now.wall_ms;
+        served.idle.since_ms = step.now.wall_ms;
         if let Some(term) = &mut self.term
-            && std::mem::take(&mut served.unused.logged_ms) > 0
+            && std::mem::take(&mut served.idle.logged_ms) > 0
         {
-            served.unused.is_renewing = true;
+            served.idle.is_resetting = true;
             term.proposals.urgently().unused(id, 0);
-            self.when_applied(Due::Renewal(id), turn);
+            self.defer_until_applied(DeferredAction::IdleTimerReset(id), step);
         }
     }
 
-    pub(super) fn renewed(&mut self, id: QueueId, turn: &mut Turn<'_>) {
-        self.with(id, turn, |served, _| served.unused.is_renewing = false);
+    pub(super) fn idle_reset_applied(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        self.with_queue(id, step, |served, _| served.idle.is_resetting = false);
     }
 
     /// Deletes a queue that has been unused for as long as its rules allow, once its dead letters
     /// have arrived and nothing is parked. Returns when to look again.
-    pub(super) fn delete_if_expired(&mut self, id: QueueId, turn: &mut Turn<'_>) -> Option<u64> {
-        let (delivers, now_ms) = (self.delivers(), turn.now.wall_ms);
+    pub(super) fn delete_if_expired(
+        &mut self,
+        id: QueueId,
+        step: &mut StepContext<'_>,
+    ) -> Option<u64> {
+        let (delivers, now_ms) = (self.can_deliver(), step.now.wall_ms);
         let served = self.queues.get(&id)?;
-        let expires_ms = served.queue.rules().expires_ms?;
-        let end_ms = after(served.unused.since_ms, expires_ms);
+        let expires_ms = served.queue.settings().expires_ms?;
+        let end_ms = deadline_after(served.idle.since_ms, expires_ms);
         let queue = &served.queue;
-        let has_work =
-            queue.dying() > 0 || queue.has_parked() || queue.is_busy() || queue.is_behind();
+        let has_work = queue.dead_lettering() > 0
+            || queue.has_parked()
+            || queue.is_busy()
+            || queue.is_behind();
         let is_used =
-            served.has_consumers() || served.unused.is_renewing || !served.waiting.is_empty();
+            served.has_consumers() || served.idle.is_resetting || !served.waiting.is_empty();
         if !delivers || has_work || is_used || served.deletions > 0 || planted!(UnusedKept) {
             return None;
         }
         if now_ms < end_ms {
-            let next_ms = self.log_unused(id, (expires_ms / STEPS).max(STEP_MS_MIN), turn);
+            let next_ms = self.log_idle_time(
+                id,
+                (expires_ms / LOG_INTERVALS).max(LOG_INTERVAL_MIN_MS),
+                step,
+            );
             return Some(next_ms.map_or(end_ms, |next_ms| next_ms.min(end_ms)));
         }
-        if !turn.now.table_is_current {
-            return Some(now_ms + STALE_RULES_PAUSE_MS);
+        if !step.now.table_is_current {
+            return Some(now_ms + STALE_SETTINGS_RETRY_MS);
         }
         // A deletion that fails is not tried again at once.
-        self.queues.get_mut(&id)?.unused.since_ms = now_ms;
-        self.propose(id, Purpose::Unused(None), None, turn);
+        self.queues.get_mut(&id)?.idle.since_ms = now_ms;
+        self.propose_deletion(id, DeletionReason::Unused(None), None, step);
         None
     }
 
     /// Tells the log if another step has passed. Returns when the next one will have.
-    fn log_unused(&mut self, id: QueueId, step_ms: u64, turn: &Turn<'_>) -> Option<u64> {
+    fn log_idle_time(
+        &mut self,
+        id: QueueId,
+        interval_ms: u64,
+        step: &StepContext<'_>,
+    ) -> Option<u64> {
         let term = self
             .term
             .as_mut()
-            .filter(|_| turn.now.level >= Level::AGES)?;
-        let unused = &mut self.queues.get_mut(&id)?.unused;
-        let unused_ms = turn.now.wall_ms.saturating_sub(unused.since_ms);
-        if unused_ms >= unused.logged_ms + step_ms {
-            unused.logged_ms = unused_ms;
+            .filter(|_| step.now.level >= FeatureLevel::AGES)?;
+        let idle = &mut self.queues.get_mut(&id)?.idle;
+        let unused_ms = step.now.wall_ms.saturating_sub(idle.since_ms);
+        if unused_ms >= idle.logged_ms + interval_ms {
+            idle.logged_ms = unused_ms;
             term.proposals.lazily().unused(id, unused_ms);
         }
-        Some(unused.since_ms + unused.logged_ms + step_ms)
+        Some(idle.since_ms + idle.logged_ms + interval_ms)
     }
 }

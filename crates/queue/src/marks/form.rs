@@ -7,11 +7,11 @@
 //! other. Each checkpoint writes all marks of a queue as one value, so their size counts for a
 //! node's memory and its start.
 
-use super::{Marks, PAGE, Page};
-use crate::codec::{Read, put_u32, put_u64};
-use crate::mark::Mark;
+use super::{DeliveryStateMap, PAGE_LEN, Page};
+use crate::codec::{ByteReader, put_u32, put_u64};
+use crate::mark::DeliveryState;
 
-impl Marks {
+impl DeliveryStateMap {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_u32(out, self.pages.len() as u32);
         for (number, page) in &self.pages {
@@ -21,9 +21,9 @@ impl Marks {
     }
 
     /// None if they are damaged.
-    pub(crate) fn decode(read: &mut Read<'_>) -> Option<Self> {
+    pub(crate) fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
         let pages = (0..read.u32()?).map(|_| {
-            let number = read.u64().filter(|number| *number <= u64::MAX / PAGE)?;
+            let number = read.u64().filter(|number| *number <= u64::MAX / PAGE_LEN)?;
             Some((number, Page::decode(read)?))
         });
         let pages = pages.collect::<Option<_>>()?;
@@ -33,13 +33,13 @@ impl Marks {
 
 impl Page {
     fn encode(&self, out: &mut Vec<u8>) {
-        put_u64(out, self.marked);
+        put_u64(out, self.occupied);
         let earliest = self.times.iter().copied().min().unwrap_or(0);
         let is_near = |at: &u64| at - earliest <= u32::MAX.into();
-        let is_short = self.rests.is_empty() && self.times.iter().all(is_near);
-        out.push(is_short.into());
-        if !is_short {
-            return (0..self.times.len()).for_each(|slot| self.mark(slot).encode(out));
+        let is_compact = self.fields.is_empty() && self.times.iter().all(is_near);
+        out.push(is_compact.into());
+        if !is_compact {
+            return (0..self.times.len()).for_each(|slot| self.state(slot).encode(out));
         }
         put_u64(out, earliest);
         for at in &self.times {
@@ -47,19 +47,19 @@ impl Page {
         }
     }
 
-    fn decode(read: &mut Read<'_>) -> Option<Self> {
-        let marked = read.u64().filter(|marked| *marked != 0)?;
+    fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
+        let occupied = read.u64().filter(|occupied| *occupied != 0)?;
         let mut page = Self::default();
         if !read.flag()? {
-            for position in (0..PAGE).filter(|position| marked >> position & 1 == 1) {
-                page.insert(position, Mark::decode(read)?);
+            for position in (0..PAGE_LEN).filter(|position| occupied >> position & 1 == 1) {
+                page.insert(position, DeliveryState::decode(read)?);
             }
             return Some(page);
         }
         let earliest = read.u64()?;
-        page.marked = marked;
-        page.times.reserve_exact(marked.count_ones() as usize);
-        for _ in 0..marked.count_ones() {
+        page.occupied = occupied;
+        page.times.reserve_exact(occupied.count_ones() as usize);
+        for _ in 0..occupied.count_ones() {
             page.times.push(earliest.checked_add(read.u32()?.into())?);
         }
         Some(page)
@@ -69,13 +69,16 @@ impl Page {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mark::State;
+    use crate::mark::DeliveryPhase;
 
     #[test]
-    fn golden_pages_never_change() {
-        let mut marks = Marks::default();
+    fn pages_match_golden_bytes() {
+        let mut states = DeliveryStateMap::default();
         for (position, at) in [(1, 7), (3, 5), (64, 1), (65, 1 << 33)] {
-            marks.insert(position, Mark::default().standing(State::Delayed, at));
+            states.insert(
+                position,
+                DeliveryState::default().with_phase(DeliveryPhase::Delayed, at),
+            );
         }
         let golden = b"\x02\0\0\0\
             \0\0\0\0\0\0\0\0\x0a\0\0\0\0\0\0\0\x01\x05\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\
@@ -83,11 +86,17 @@ mod tests {
             \x01\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\
             \x01\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\0\0\0";
         let mut stored = Vec::new();
-        marks.encode(&mut stored);
+        states.encode(&mut stored);
         assert_eq!(stored, golden);
-        assert_eq!(Marks::decode(&mut Read(golden)), Some(marks));
+        assert_eq!(
+            DeliveryStateMap::decode(&mut ByteReader(golden)),
+            Some(states)
+        );
         for end in 0..golden.len() {
-            assert_eq!(Marks::decode(&mut Read(&golden[..end])), None);
+            assert_eq!(
+                DeliveryStateMap::decode(&mut ByteReader(&golden[..end])),
+                None
+            );
         }
     }
 }

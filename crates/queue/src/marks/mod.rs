@@ -6,47 +6,47 @@
 
 mod form;
 
-use crate::mark::{Mark, State};
+use crate::mark::{DeliveryPhase, DeliveryState};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Positions of a page.
-const PAGE: u64 = u64::BITS as u64;
+const PAGE_LEN: u64 = u64::BITS as u64;
 
 /// A map from positions to marks.
 #[derive(Clone, Debug, Default)]
-pub struct Marks {
-    /// By position divided by [`PAGE`].
+pub struct DeliveryStateMap {
+    /// By position divided by [`PAGE_LEN`].
     pages: BTreeMap<u64, Page>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Page {
     /// A bit for each position that has a mark.
-    marked: u64,
-    /// [`Mark::at`] of each.
+    occupied: u64,
+    /// [`DeliveryState::at`] of each.
     times: Vec<u64>,
-    /// The rest of each. Empty while all are [`Rest::PUBLISHED`].
-    rests: Vec<Rest>,
+    /// The rest of each. Empty while all are [`StateFields::INITIAL_DELAY`].
+    fields: Vec<StateFields>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Rest {
-    state: State,
+struct StateFields {
+    phase: DeliveryPhase,
     returns: u32,
     failures: u32,
 }
 
-impl Rest {
+impl StateFields {
     /// Of a message that was published with a delay, and has not come back since.
-    const PUBLISHED: Self = Self {
-        state: State::Delayed,
+    const INITIAL_DELAY: Self = Self {
+        phase: DeliveryPhase::Delayed,
         returns: 0,
         failures: 0,
     };
 }
 
-impl Marks {
+impl DeliveryStateMap {
     /// Whether no message has a mark.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -60,27 +60,27 @@ impl Marks {
 
     /// The mark of a message, if it has one.
     #[inline]
-    pub fn get(&self, position: u64) -> Option<Mark> {
-        let page = self.pages.get(&(position / PAGE))?;
-        page.find(position).ok().map(|slot| page.mark(slot))
+    pub fn get(&self, position: u64) -> Option<DeliveryState> {
+        let page = self.pages.get(&(position / PAGE_LEN))?;
+        page.find(position).ok().map(|slot| page.state(slot))
     }
 
     /// Positions and marks, in order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, Mark)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, DeliveryState)> {
         self.pages.iter().flat_map(|(number, page)| {
-            let mut left = page.marked;
+            let mut remaining = page.occupied;
             (0..page.times.len()).map(move |slot| {
-                let position = number * PAGE + u64::from(left.trailing_zeros());
-                left &= left - 1;
-                (position, page.mark(slot))
+                let position = number * PAGE_LEN + u64::from(remaining.trailing_zeros());
+                remaining &= remaining - 1;
+                (position, page.state(slot))
             })
         })
     }
 
     /// Gives a message a mark, or another one.
-    pub(crate) fn insert(&mut self, position: u64, mark: Mark) {
-        let page = self.pages.entry(position / PAGE).or_default();
-        page.insert(position, mark);
+    pub(crate) fn insert(&mut self, position: u64, state: DeliveryState) {
+        let page = self.pages.entry(position / PAGE_LEN).or_default();
+        page.insert(position, state);
     }
 
     /// Takes away the marks of these positions.
@@ -93,82 +93,83 @@ impl Marks {
     }
 
     fn remove_from_pages(&mut self, positions: Range<u64>) {
-        let numbers = positions.start / PAGE..=(positions.end - 1) / PAGE;
+        let numbers = positions.start / PAGE_LEN..=(positions.end - 1) / PAGE_LEN;
         let emptied = self.pages.extract_if(numbers, |number, page| {
-            let below = |end: u64| bits_below(end.saturating_sub(number * PAGE));
+            let below = |end: u64| bits_below(end.saturating_sub(number * PAGE_LEN));
             page.remove(below(positions.start), below(positions.end));
-            page.marked == 0
+            page.occupied == 0
         });
         emptied.for_each(drop);
     }
 }
 
-impl PartialEq for Marks {
+impl PartialEq for DeliveryStateMap {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
     }
 }
 
-impl Eq for Marks {}
+impl Eq for DeliveryStateMap {}
 
 impl Page {
     /// The slot of a position's mark, or else the slot that it would get.
     #[inline]
     fn find(&self, position: u64) -> Result<usize, usize> {
-        let slot = self.count(bits_below(position % PAGE));
-        let is_marked = self.marked & (1 << (position % PAGE)) != 0;
-        if is_marked { Ok(slot) } else { Err(slot) }
+        let slot = self.count(bits_below(position % PAGE_LEN));
+        let is_occupied = self.occupied & (1 << (position % PAGE_LEN)) != 0;
+        if is_occupied { Ok(slot) } else { Err(slot) }
     }
 
     #[inline]
     fn count(&self, bits: u64) -> usize {
-        (self.marked & bits).count_ones() as usize
+        (self.occupied & bits).count_ones() as usize
     }
 
     #[inline]
-    fn mark(&self, slot: usize) -> Mark {
-        let rest = self.rests.get(slot).unwrap_or(&Rest::PUBLISHED);
-        Mark {
-            state: rest.state,
+    fn state(&self, slot: usize) -> DeliveryState {
+        let fields = self.fields.get(slot).unwrap_or(&StateFields::INITIAL_DELAY);
+        DeliveryState {
+            phase: fields.phase,
             at: self.times[slot],
-            returns: rest.returns,
-            failures: rest.failures,
+            returns: fields.returns,
+            failures: fields.failures,
         }
     }
 
-    fn insert(&mut self, position: u64, mark: Mark) {
-        let rest = Rest {
-            state: mark.state,
-            returns: mark.returns,
-            failures: mark.failures,
+    fn insert(&mut self, position: u64, state: DeliveryState) {
+        let fields = StateFields {
+            phase: state.phase,
+            returns: state.returns,
+            failures: state.failures,
         };
         let slot = self.find(position).unwrap_or_else(|slot| {
-            self.marked |= 1 << (position % PAGE);
+            self.occupied |= 1 << (position % PAGE_LEN);
             self.times.insert(slot, 0);
-            if !self.rests.is_empty() {
-                self.rests.insert(slot, Rest::PUBLISHED);
+            if !self.fields.is_empty() {
+                self.fields.insert(slot, StateFields::INITIAL_DELAY);
             }
             slot
         });
-        self.times[slot] = mark.at;
-        if rest != Rest::PUBLISHED || !self.rests.is_empty() {
-            self.rests.resize(self.times.len(), Rest::PUBLISHED);
-            self.rests[slot] = rest;
+        self.times[slot] = state.at;
+        if fields != StateFields::INITIAL_DELAY || !self.fields.is_empty() {
+            self.fields
+                .resize(self.times.len(), StateFields::INITIAL_DELAY);
+            self.fields[slot] = fields;
         }
     }
 
     /// Takes away the marks between two ends, each given by the bits below it.
     fn remove(&mut self, start: u64, end: u64) {
         let slots = self.count(start)..self.count(end);
-        self.marked &= start | !end;
-        if !self.rests.is_empty() {
-            self.rests.drain(slots.clone());
+        self.occupied &= start | !end;
+        if !self.fields.is_empty() {
+            self.fields.drain(slots.clone());
         }
         self.times.drain(slots);
         // One long delay among short ones must not keep the room of all its neighbours.
-        if self.marked != 0 && self.times.len() * 8 < self.times.capacity() {
+        if self.occupied != 0 && self.times.len() * 8 < self.times.capacity() {
             self.times.shrink_to_fit();
-            self.rests.shrink_to_fit();
+            self.fields.shrink_to_fit();
         }
     }
 }
@@ -176,7 +177,7 @@ impl Page {
 /// The lowest `count` bits; all from 64 on.
 #[inline]
 fn bits_below(count: u64) -> u64 {
-    if count >= PAGE {
+    if count >= PAGE_LEN {
         u64::MAX
     } else {
         (1 << count) - 1
@@ -186,15 +187,15 @@ fn bits_below(count: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::Read;
-    use crate::mark::Reason;
+    use crate::codec::ByteReader;
+    use crate::mark::DeathReason;
     use crate::testing::Random;
 
-    fn any_mark(random: &mut Random) -> Mark {
-        let delayed = Mark::default().delayed(random.below(1000), 1);
+    fn random_state(random: &mut Random) -> DeliveryState {
+        let delayed = DeliveryState::default().delayed(random.below(1000), 1);
         match random.below(300) {
-            0 => delayed.standing(State::Parked(Reason::Expired), u64::MAX),
-            1 => Mark {
+            0 => delayed.with_phase(DeliveryPhase::Parked(DeathReason::Expired), u64::MAX),
+            1 => DeliveryState {
                 returns: 2,
                 failures: 1,
                 ..delayed
@@ -204,47 +205,50 @@ mod tests {
     }
 
     #[test]
-    fn agrees_with_a_plain_map() {
+    fn state_map_matches_btree_map() {
         for seed in 0..50 {
             let mut random = Random::new(seed);
-            let (mut marks, mut map) = (Marks::default(), BTreeMap::new());
+            let (mut states, mut map) = (DeliveryStateMap::default(), BTreeMap::new());
             for _ in 0..600 {
-                let position = random.below(3 * PAGE);
+                let position = random.below(3 * PAGE_LEN);
                 if random.below(5) == 0 {
                     let longest = if random.below(20) == 0 { 150 } else { 3 };
                     let run = position..position + random.below(longest);
                     map.retain(|position, _| !run.contains(position));
-                    marks.remove(run);
+                    states.remove(run);
                 } else {
-                    let mark = any_mark(&mut random);
-                    map.insert(position, mark);
-                    marks.insert(position, mark);
+                    let state = random_state(&mut random);
+                    map.insert(position, state);
+                    states.insert(position, state);
                 }
-                let probe = random.below(3 * PAGE);
-                assert_eq!(marks.get(probe), map.get(&probe).copied(), "seed {seed}");
-                assert_eq!(marks.count(), map.len(), "seed {seed}");
+                let probe = random.below(3 * PAGE_LEN);
+                assert_eq!(states.get(probe), map.get(&probe).copied(), "seed {seed}");
+                assert_eq!(states.count(), map.len(), "seed {seed}");
             }
             let mut stored = Vec::new();
-            marks.encode(&mut stored);
-            assert_eq!(Marks::decode(&mut Read(&stored)).as_ref(), Some(&marks));
-            assert!(marks.iter().eq(map), "seed {seed}");
-            marks.remove(0..u64::MAX);
-            assert!(marks.is_empty());
+            states.encode(&mut stored);
+            assert_eq!(
+                DeliveryStateMap::decode(&mut ByteReader(&stored)).as_ref(),
+                Some(&states)
+            );
+            assert!(states.iter().eq(map), "seed {seed}");
+            states.remove(0..u64::MAX);
+            assert!(states.is_empty());
         }
     }
 
     #[test]
-    fn delays_take_eight_bytes_each_and_give_them_back() {
-        let mut marks = Marks::default();
-        let bytes = |marks: &Marks| {
-            let of = |page: &Page| 8 * page.times.capacity() + 12 * page.rests.capacity();
-            marks.pages.values().map(of).sum::<usize>()
+    fn delays_use_eight_bytes_each_and_shrink_on_removal() {
+        let mut states = DeliveryStateMap::default();
+        let bytes = |states: &DeliveryStateMap| {
+            let of = |page: &Page| 8 * page.times.capacity() + 12 * page.fields.capacity();
+            states.pages.values().map(of).sum::<usize>()
         };
-        for position in 0..PAGE {
-            marks.insert(position, Mark::default().delayed(position, 1));
+        for position in 0..PAGE_LEN {
+            states.insert(position, DeliveryState::default().delayed(position, 1));
         }
-        assert_eq!(bytes(&marks), 8 * 64);
-        marks.remove(1..PAGE);
-        assert_eq!(bytes(&marks), 8);
+        assert_eq!(bytes(&states), 8 * 64);
+        states.remove(1..PAGE_LEN);
+        assert_eq!(bytes(&states), 8);
     }
 }

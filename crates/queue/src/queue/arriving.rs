@@ -3,13 +3,13 @@
 //! A replicated queue admits a message before the log has it, and is given it afterwards. Between
 //! the two the message is *promised*, and counts for the limits.
 
-use super::reading::Miss;
-use super::{Context, Queue, Record, Seen, Service};
-use crate::mark::{Mark, Reason};
+use super::reading::LookupMiss;
+use super::{MessageInfo, Queue, QueueEnv, Record, ServiceMode};
+use crate::mark::{DeathReason, DeliveryState};
 use bytes::Bytes;
-use warren_model::head::{Flags, Head};
+use warren_model::head::{RecordFlags, RecordMetadata};
 use warren_model::planted;
-use warren_model::rules::{Overflow, Strategy};
+use warren_model::rules::{DeadLetterStrategy, Overflow};
 
 /// Messages by which a queue may grow while time and limits wait for the disk.
 const GROWTH_MAX: u64 = 8192;
@@ -17,92 +17,95 @@ const GROWTH_MAX: u64 = 8192;
 /// A queue's answer to a publish.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Admission {
-    Taken,
+    Accepted,
     Refused,
     /// Refused, and taken in all the same: to die.
-    Doomed,
+    RefusedAndDeadLettered,
     /// A dead letter that is taken in to die again. If it were refused, its sender would try for
     /// ever, and each try would leave a copy.
-    PassedOn,
+    Forwarded,
 }
 
 impl Admission {
     /// Whether the sender is told that the queue has the message.
     #[inline]
     pub(crate) fn is_confirmed(self) -> bool {
-        matches!(self, Self::Taken | Self::PassedOn)
+        matches!(self, Self::Accepted | Self::Forwarded)
     }
 }
 
 impl Queue {
     /// Decides about a publish. Unless it is refused, it is the next to be given to
-    /// [`Queue::arrive`] of those that are not yet.
+    /// [`Queue::enqueue`] of those that are not yet.
     #[inline]
     pub(crate) fn admit(&mut self, record: &[u8]) -> Admission {
-        if !self.rules.rejects_publishes() {
-            self.promise(0, false);
-            return Admission::Taken;
+        if !self.settings.rejects_publishes() {
+            self.reserve(0, false);
+            return Admission::Accepted;
         }
-        let head = Head::of(record);
-        let (bytes, is_delayed) = (u64::from(head.body_bytes), head.delay_ms > 0);
+        let metadata = RecordMetadata::of(record);
+        let (bytes, is_delayed) = (u64::from(metadata.body_bytes), metadata.delay_ms > 0);
         let counted = if planted!(BytesUncounted) { 0 } else { bytes };
         if self.has_room(record.len() as u32, counted, is_delayed) {
-            self.promise(bytes, is_delayed);
-            return Admission::Taken;
+            self.reserve(bytes, is_delayed);
+            return Admission::Accepted;
         }
-        if self.rules.overflow != Overflow::RejectPublishDlx || self.rules.dead_letters.is_none() {
+        if self.settings.overflow != Overflow::RejectPublishDlx
+            || self.settings.dead_letters.is_none()
+        {
             return Admission::Refused;
         }
         if let Some(replicated) = &mut self.replicated {
-            let position = self.next + replicated.promised;
-            replicated.promised += 1;
-            replicated.doomed.insert(position);
-            self.die(position, Reason::Maxlen, true);
+            let position = self.next + replicated.in_flight;
+            replicated.in_flight += 1;
+            replicated.rejected.insert(position);
+            self.dead_letter(position, DeathReason::Maxlen, true);
         }
-        if Flags::of(record).has(Flags::DEAD_LETTER) && !planted!(PassedOnRefused) {
-            Admission::PassedOn
+        if RecordFlags::of(record).has(RecordFlags::DEAD_LETTER) && !planted!(PassedOnRefused) {
+            Admission::Forwarded
         } else {
-            Admission::Doomed
+            Admission::RefusedAndDeadLettered
         }
     }
 
     #[inline]
-    fn promise(&mut self, bytes: u64, is_delayed: bool) {
+    fn reserve(&mut self, bytes: u64, is_delayed: bool) {
         if let Some(replicated) = &mut self.replicated {
-            replicated.promised += 1;
-            replicated.promised_bytes += bytes;
-            replicated.promised_delayed += u64::from(is_delayed);
+            replicated.in_flight += 1;
+            replicated.in_flight_bytes += bytes;
+            replicated.in_flight_delayed += u64::from(is_delayed);
         }
     }
 
     /// Whether publishes have to wait for the disk: it cannot tell whether they fit, or they come
     /// faster than it can read those that are to die.
     #[inline]
-    pub(crate) fn holds_publishes(&self) -> bool {
-        (self.is_counting() && self.rules.rejects_publishes())
-            || (self.shortest_behind).is_some_and(|len| self.ready.len() > len + GROWTH_MAX)
+    pub(crate) fn blocks_publishes(&self) -> bool {
+        (self.is_recounting() && self.settings.rejects_publishes())
+            || (self.min_len_while_behind).is_some_and(|len| self.ready.len() > len + GROWTH_MAX)
     }
 
     /// Whether messages are on their way to it through the log.
     pub(crate) fn expects_messages(&self) -> bool {
-        self.replicated.as_ref().is_some_and(|r| r.promised > 0)
+        self.replicated.as_ref().is_some_and(|r| r.in_flight > 0)
     }
 
     fn has_room(&self, record_bytes: u32, body_bytes: u64, is_delayed: bool) -> bool {
-        let promised = self.replicated.as_ref();
-        let coming = 1 + promised.map_or(0, |r| r.promised - r.doomed.len() as u64);
-        let coming_bytes = body_bytes + promised.map_or(0, |r| r.promised_bytes);
-        let counts_dying = self.rules.strategy() == Some(Strategy::AtLeastOnce);
-        let there =
-            self.ready.len() + self.delayed.len() as u64 + u64::from(counts_dying) * self.dying();
+        let in_flight = self.replicated.as_ref();
+        let incoming = 1 + in_flight.map_or(0, |r| r.in_flight - r.rejected.len() as u64);
+        let incoming_bytes = body_bytes + in_flight.map_or(0, |r| r.in_flight_bytes);
+        let counts_dead_letters = self.settings.strategy() == Some(DeadLetterStrategy::AtLeastOnce);
+        let queued = self.ready.len()
+            + self.delayed.len() as u64
+            + u64::from(counts_dead_letters) * self.dead_lettering();
         let fits = |staying: u64| {
-            let bytes = self.ready.bytes + self.delayed_bytes + coming_bytes * staying / coming;
-            !self.rules.is_exceeded(there + staying, bytes)
+            let bytes = self.ready.bytes + self.delayed_bytes + incoming_bytes * staying / incoming;
+            !self.settings.exceeds_limits(queued + staying, bytes)
         };
         // Messages that consumers take as they arrive are never ready. Delayed ones stay.
-        let delayed = u64::from(is_delayed) + promised.map_or(0, |r| r.promised_delayed);
-        let staying = || coming.saturating_sub(self.consumers.room(record_bytes));
-        fits(coming) || (self.delivers() && fits(staying().max(delayed)))
+        let delayed = u64::from(is_delayed) + in_flight.map_or(0, |r| r.in_flight_delayed);
+        let staying = || incoming.saturating_sub(self.consumers.capacity(record_bytes));
+        fits(incoming) || (self.can_deliver() && fits(staying().max(delayed)))
     }
 
     /// A publish to a queue that is not replicated. False if it is refused.
@@ -112,7 +115,7 @@ impl Queue {
         block: &Bytes,
         offset: u32,
         len: u32,
-        context: &mut impl Context,
+        context: &mut impl QueueEnv,
     ) -> bool {
         let arrived_ms = context.now_ms();
         let record = Record {
@@ -123,61 +126,65 @@ impl Queue {
         };
         let (position, admission) = (self.next, self.admit(record.bytes()));
         match admission {
-            Admission::Taken => self.arrive(position, &record, context),
+            Admission::Accepted => self.enqueue(position, &record, context),
             Admission::Refused => {}
-            Admission::Doomed | Admission::PassedOn => {
+            Admission::RefusedAndDeadLettered | Admission::Forwarded => {
                 self.next += 1;
                 self.records.push(position, &record);
-                self.die(position, Reason::Maxlen, true);
+                self.dead_letter(position, DeathReason::Maxlen, true);
             }
         }
         admission.is_confirmed()
     }
 
-    /// A message arrives. Call [`Queue::seal`] when all of its block's are in.
+    /// A message arrives. Call [`Queue::finish_block`] when all of its block's are in.
     #[inline]
-    pub(crate) fn arrive(
+    pub(crate) fn enqueue(
         &mut self,
         position: u64,
         record: &Record<'_>,
-        context: &mut impl Context,
+        context: &mut impl QueueEnv,
     ) {
         if position < self.next {
             // The queue was built from an index that had it.
             return;
         }
-        let seen = Seen::of(position, record);
+        let info = MessageInfo::from_record(position, record);
         let stays_in_memory = self.arrival_stays_in_memory();
         self.next = position + 1;
-        if !self.redeem(&seen) {
+        if !self.release_reservation(&info) {
             return;
         }
         self.flow.publish += 1;
         // Before level 3 no replica notes expirations or delays, so the leader does not either.
         let is_timed = record.arrived_ms > 0;
-        if seen.head.ttl_ms.is_some() && is_timed {
-            self.expiry.own_to = self.next;
+        if info.metadata.ttl_ms.is_some() && is_timed {
+            self.expiry.message_ttl_end = self.next;
         }
-        let priority = self.priority(seen.head.priority);
-        if seen.head.delay_ms > 0 && is_timed {
+        let priority = self.priority(info.metadata.priority);
+        if info.metadata.delay_ms > 0 && is_timed {
             self.records.push(position, record);
             return self.delay(
                 position,
-                Mark::default().delayed(record.arrived_ms, seen.head.delay_ms),
-                seen.head.body_bytes,
+                DeliveryState::default().delayed(record.arrived_ms, info.metadata.delay_ms),
+                info.metadata.body_bytes,
             );
         }
-        if self.ready.len() == 0 && self.deliver_at_once(&seen, record, stays_in_memory, context) {
+        if self.ready.len() == 0 && self.deliver_on_arrival(&info, record, stays_in_memory, context)
+        {
             return;
         }
         if stays_in_memory {
             self.records.push(position, record);
         }
-        self.ready
-            .insert(priority, position..self.next, seen.head.body_bytes.into());
-        self.watch_deadline(&seen);
-        if self.consumers.any_waits_for_leave() && self.delivers() {
-            self.consumers.ask(context);
+        self.ready.insert(
+            priority,
+            position..self.next,
+            info.metadata.body_bytes.into(),
+        );
+        self.track_deadline(&info);
+        if self.consumers.any_needs_permits() && self.can_deliver() {
+            self.consumers.request_permits(context);
         }
         if self.has_priorities {
             // The head that goes is that of now, not the most urgent of the whole batch.
@@ -187,45 +194,47 @@ impl Queue {
 
     /// A promised message has arrived. False if it is dying already.
     #[inline]
-    fn redeem(&mut self, seen: &Seen) -> bool {
+    fn release_reservation(&mut self, info: &MessageInfo) -> bool {
         let Some(replicated) = &mut self.replicated else {
             return true;
         };
-        replicated.promised = replicated.promised.saturating_sub(1);
-        if !replicated.doomed.is_empty() && replicated.doomed.remove(&seen.position) {
+        replicated.in_flight = replicated.in_flight.saturating_sub(1);
+        if !replicated.rejected.is_empty() && replicated.rejected.remove(&info.position) {
             return false;
         }
         let left = replicated
-            .promised_bytes
-            .saturating_sub(seen.head.body_bytes.into());
-        replicated.promised_bytes = left;
-        replicated.promised_delayed -= replicated
-            .promised_delayed
-            .min((seen.head.delay_ms > 0).into());
+            .in_flight_bytes
+            .saturating_sub(info.metadata.body_bytes.into());
+        replicated.in_flight_bytes = left;
+        replicated.in_flight_delayed -= replicated
+            .in_flight_delayed
+            .min((info.metadata.delay_ms > 0).into());
         true
     }
 
     /// All records of `block` for this queue are in.
-    pub(crate) fn seal(&mut self, block: &Bytes) {
-        self.records.seal(block);
+    pub(crate) fn finish_block(&mut self, block: &Bytes) {
+        self.records.finish_block(block);
     }
 
     /// Lets messages at the head die until the queue is within its limits.
-    pub(super) fn drop_heads(&mut self, context: &mut impl Context) {
-        while self.rules.is_exceeded(self.ready.len(), self.ready.bytes)
-            && self.rules.overflow == Overflow::DropHead
-            && self.service != Service::Suspended
-            && context.rules_are_current()
-            && !self.is_counting()
+    pub(super) fn drop_heads(&mut self, context: &mut impl QueueEnv) {
+        while self
+            .settings
+            .exceeds_limits(self.ready.len(), self.ready.bytes)
+            && self.settings.overflow == Overflow::DropHead
+            && self.mode != ServiceMode::Suspended
+            && context.settings_are_current()
+            && !self.is_recounting()
             && let Some(head) = self.ready.first()
-            && self.step()
+            && self.spend_budget()
         {
-            let seen = match self.see_in_line(head, context) {
-                Ok(seen) => seen,
-                Err(miss) => return self.is_behind |= miss == Miss::Awaited,
+            let info = match self.lookup_in_order(head, context) {
+                Ok(info) => info,
+                Err(miss) => return self.is_behind |= miss == LookupMiss::Awaited,
             };
-            self.take_ready(&seen);
-            self.die(seen.position, Reason::Maxlen, true);
+            self.take_ready(&info);
+            self.dead_letter(info.position, DeathReason::Maxlen, true);
         }
     }
 }

@@ -6,11 +6,11 @@
 //! Invariant: claims are kept only while the queue is suspended. A node that is later than that has
 //! been given up on by this leader, too.
 
-use super::holdings::Holding;
-use super::{Context, Queue, Service};
-use crate::calls::Age;
+use super::holdings::UnackedMessage;
+use super::{Queue, QueueEnv, ServiceMode};
+use crate::calls::UnackedAge;
 use std::collections::BTreeMap;
-use warren_model::{ConsumerId, Terms};
+use warren_model::{ConsumerId, ConsumerOptions};
 
 /// By position.
 pub(super) type Claims = BTreeMap<u64, Claim>;
@@ -19,21 +19,21 @@ pub(super) type Claims = BTreeMap<u64, Claim>;
 pub(super) struct Claim {
     holder: ConsumerId,
     /// All who say that they hold it.
-    claimants: BTreeMap<ConsumerId, Terms>,
+    claimants: BTreeMap<ConsumerId, ConsumerOptions>,
     /// The latest delivery that one of them has told of.
     since_ms: Option<u64>,
 }
 
 impl Queue {
     /// A consumer says that it holds a message. False if it surely does not.
-    pub(super) fn lay_claim(
+    pub(super) fn register_claim(
         &mut self,
-        (id, holder, terms): (ConsumerId, u32, Terms),
+        (id, holder, options): (ConsumerId, u32, ConsumerOptions),
         position: u64,
-        context: &mut impl Context,
+        context: &mut impl QueueEnv,
     ) -> bool {
-        let is_given = self.claim(holder, position, context);
-        if is_given && self.service == Service::Suspended {
+        let is_granted = self.claim(holder, position, context);
+        if is_granted && self.mode == ServiceMode::Suspended {
             let first = Claim {
                 holder: id,
                 claimants: BTreeMap::new(),
@@ -42,29 +42,33 @@ impl Queue {
             self.claims.insert(position, first);
         }
         let Some(claim) = self.claims.get_mut(&position) else {
-            return is_given;
+            return is_granted;
         };
-        claim.claimants.insert(id, terms);
+        claim.claimants.insert(id, options);
         true
     }
 
     /// Gives a consumer the messages that it has held for a shorter time than their other claimants.
-    pub(crate) fn weigh_claims(
+    pub(crate) fn resolve_claims(
         &mut self,
         id: ConsumerId,
-        ages: &[Age],
-        context: &mut impl Context,
+        ages: &[UnackedAge],
+        context: &mut impl QueueEnv,
     ) {
-        for &Age { position, held_ms } in ages {
-            let since_ms = Some(context.now_ms().saturating_sub(held_ms));
+        for &UnackedAge {
+            position,
+            unacked_ms,
+        } in ages
+        {
+            let since_ms = Some(context.now_ms().saturating_sub(unacked_ms));
             let wins =
                 |claim: &&mut Claim| claim.claimants.contains_key(&id) && claim.since_ms < since_ms;
             let Some(claim) = self.claims.get_mut(&position).filter(wins) else {
                 continue;
             };
             claim.since_ms = since_ms;
-            if let Some(&terms) = claim.claimants.get(&id).filter(|_| claim.holder != id) {
-                self.pass_claim((id, terms), position, context);
+            if let Some(&options) = claim.claimants.get(&id).filter(|_| claim.holder != id) {
+                self.transfer_claim((id, options), position, context);
             }
         }
     }
@@ -86,41 +90,41 @@ impl Queue {
     }
 
     /// Takes a message from the consumer that has it by a claim.
-    pub(super) fn unhold_claimed(&mut self, position: u64) -> Option<Holding> {
+    pub(super) fn take_claimed(&mut self, position: u64) -> Option<UnackedMessage> {
         let holder = self
             .consumers
             .index_of(self.claims.get(&position)?.holder)?;
-        let holding = self.unhold(holder, position)?;
-        self.consumers.relieved(holder);
-        Some(holding)
+        let unacked = self.take_unacked(holder, position)?;
+        self.consumers.refresh(holder);
+        Some(unacked)
     }
 
-    fn pass_claim(
+    fn transfer_claim(
         &mut self,
-        (to, terms): (ConsumerId, Terms),
+        (to, options): (ConsumerId, ConsumerOptions),
         position: u64,
-        context: &mut impl Context,
+        context: &mut impl QueueEnv,
     ) {
-        let taken = self.unhold_claimed(position);
+        let taken = self.take_claimed(position);
         // One that held nothing else has been forgotten.
-        let holder = self.consumers.holder_at(to);
+        let holder = self.consumers.index_or_insert(to);
         if let Some(consumer) = self.consumers.get_mut(holder) {
-            consumer.terms = terms;
+            consumer.options = options;
         }
         match taken.zip(self.consumers.get_mut(holder)) {
-            Some((holding, consumer)) => {
+            Some((unacked, consumer)) => {
                 let since_ms = context.now_ms();
-                consumer.holdings.insert(Holding {
+                consumer.unacked.insert(UnackedMessage {
                     since_ms,
-                    ..holding
+                    ..unacked
                 });
                 self.unacked += 1;
-                self.unacked_bytes += u64::from(holding.body_bytes);
+                self.unacked_bytes += u64::from(unacked.body_bytes);
             }
             // The other has let go of it meanwhile.
             None => drop(self.claim(holder, position, context)),
         }
-        self.consumers.relieved(holder);
+        self.consumers.refresh(holder);
         if let Some(claim) = self.claims.get_mut(&position) {
             claim.holder = to;
         }

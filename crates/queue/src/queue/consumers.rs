@@ -3,14 +3,14 @@
 //! Flow: `able` is the round of consumers that can take a message, by priority and then in turn; a
 //! consumer leaves the round when it runs out of credit, prefetch or leave, and comes back when it
 //! gets more.
-//! Invariant: `Consumer::in_round` says whether it stands in `able`.
+//! Invariant: `Consumer::in_rotation` says whether it stands in `able`.
 
-use super::holdings::Holdings;
-use super::{ConsumeError, Sink};
+use super::holdings::UnackedSet;
+use super::{ConsumeError, EventSink};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
-use warren_model::{ConsumerId, Credit, SessionId, Subscription, Terms, planted};
+use warren_model::{ConsumerId, ConsumerOptions, Credit, SessionId, Subscription, planted};
 
 /// All ids that consumers and getters of a session can have.
 pub(crate) fn consumers_of(session: SessionId) -> RangeInclusive<ConsumerId> {
@@ -23,48 +23,48 @@ pub(crate) fn consumers_of(session: SessionId) -> RangeInclusive<ConsumerId> {
 pub(super) struct Consumer {
     pub(super) id: ConsumerId,
     pub(super) subscription: Subscription,
-    pub(super) terms: Terms,
-    pub(super) holdings: Holdings,
+    pub(super) options: ConsumerOptions,
+    pub(super) unacked: UnackedSet,
     /// Counts the queue's consumers: the lower, the longer it is there.
     arrival: u64,
     /// It waits for its turn as the single active consumer.
     standby: bool,
     /// Its session was told that it is the single active consumer, or that it is not.
-    told_active: Option<bool>,
+    reported_active: Option<bool>,
     /// May go below zero by one message: a message larger than the window must pass, too.
     credit: i64,
-    leave: u32,
-    asked: bool,
-    in_round: bool,
+    permits: u32,
+    permits_requested: bool,
+    in_rotation: bool,
     /// Still subscribed; a cancelled consumer and a getter stay listed while they hold messages.
     subscribed: bool,
     /// Its session's link is broken. It takes nothing until it is attached again: what it was given before it says what it holds, it would be given twice.
-    away: bool,
+    disconnected: bool,
 }
 
 impl Consumer {
-    fn able(&self) -> bool {
+    fn can_receive(&self) -> bool {
         self.subscribed
-            && !self.away
+            && !self.disconnected
             && !self.standby
             && self.credit > 0
-            && (!self.subscription.by_leave || self.leave > 0)
+            && (!self.subscription.needs_permits || self.permits > 0)
             && self.below_prefetch()
     }
 
     fn below_prefetch(&self) -> bool {
         self.subscription.no_ack
             || self.subscription.prefetch == 0
-            || self.holdings.len() < self.subscription.prefetch
+            || self.unacked.len() < self.subscription.prefetch
     }
 
-    fn waits_for_leave(&self) -> bool {
+    fn should_request_permits(&self) -> bool {
         self.subscribed
-            && !self.away
+            && !self.disconnected
             && !self.standby
-            && self.subscription.by_leave
-            && self.leave == 0
-            && !self.asked
+            && self.subscription.needs_permits
+            && self.permits == 0
+            && !self.permits_requested
             && self.credit > 0
             && self.below_prefetch()
     }
@@ -77,9 +77,9 @@ pub(super) struct Consumers {
     free: Vec<u32>,
     index: BTreeMap<ConsumerId, u32>,
     /// Priority and index, the highest priority first.
-    able: VecDeque<(i32, u32)>,
+    rotation: VecDeque<(i32, u32)>,
     subscribed: u32,
-    by_leave: u32,
+    permit_consumers: u32,
     exclusive: bool,
     arrivals: u64,
     /// The single active consumer, which may be gone by now.
@@ -124,7 +124,7 @@ impl Consumers {
         &mut self,
         id: ConsumerId,
         subscription: Subscription,
-        terms: Terms,
+        options: ConsumerOptions,
         single_active: bool,
     ) -> Result<(), ConsumeError> {
         if self.exclusive || (subscription.exclusive && (self.subscribed > 0 || single_active)) {
@@ -135,13 +135,13 @@ impl Consumers {
         }
         let index = self.insert(id, subscription, true);
         if let Some(consumer) = self.get_mut(index) {
-            (consumer.terms, consumer.standby) = (terms, single_active);
+            (consumer.options, consumer.standby) = (options, single_active);
         }
         self.election_due = true;
         self.subscribed += 1;
-        self.by_leave += u32::from(subscription.by_leave);
+        self.permit_consumers += u32::from(subscription.needs_permits);
         self.exclusive = subscription.exclusive;
-        self.enter_round(index);
+        self.join_rotation(index);
         Ok(())
     }
 
@@ -151,35 +151,42 @@ impl Consumers {
     }
 
     /// How many messages of `len` record bytes consumers would take at once.
-    pub(super) fn room(&self, len: u32) -> u64 {
-        let able = self.able.iter().map(|(_, index)| self.get(*index));
-        let room = |consumer: &Consumer| {
+    pub(super) fn capacity(&self, len: u32) -> u64 {
+        let candidates = self.rotation.iter().map(|(_, index)| self.get(*index));
+        let capacity = |consumer: &Consumer| {
             let by_credit = (consumer.credit as u64).div_ceil(Credit::cost(len) as u64);
             match consumer.subscription.prefetch {
                 0 => by_credit,
-                prefetch => by_credit.min(prefetch.saturating_sub(consumer.holdings.len()).into()),
+                prefetch => by_credit.min(prefetch.saturating_sub(consumer.unacked.len()).into()),
             }
         };
-        able.filter(|consumer| consumer.able()).map(room).sum()
+        candidates
+            .filter(|consumer| consumer.can_receive())
+            .map(capacity)
+            .sum()
     }
 
     /// Sees to it that one consumer is active, and returns it if it is a new one. `preemptive`:
     /// a consumer of a higher priority takes over, once the active one holds nothing.
-    pub(super) fn elect(&mut self, preemptive: bool, sink: &mut impl Sink) -> Option<ConsumerId> {
+    pub(super) fn elect(
+        &mut self,
+        preemptive: bool,
+        sink: &mut impl EventSink,
+    ) -> Option<ConsumerId> {
         if !self.election_due {
             return None;
         }
         let best = self
             .iter()
-            .max_by_key(|c| (c.terms.priority, Reverse(c.arrival)))?;
+            .max_by_key(|c| (c.options.priority, Reverse(c.arrival)))?;
         // A leader may have delivered to a consumer and died before the log had its name.
         let incumbent = (self
             .iter()
-            .filter(|c| c.holdings.len() > 0 || Some(c.id) == self.active))
-        .max_by_key(|c| (c.holdings.len() > 0, Some(c.id) == self.active))
+            .filter(|c| c.unacked.len() > 0 || Some(c.id) == self.active))
+        .max_by_key(|c| (c.unacked.len() > 0, Some(c.id) == self.active))
         .unwrap_or(best);
-        let yields = preemptive && best.terms.priority > incumbent.terms.priority;
-        let drains = yields && incumbent.holdings.len() > 0;
+        let yields = preemptive && best.options.priority > incumbent.options.priority;
+        let drains = yields && incumbent.unacked.len() > 0;
         let chosen = if yields && !drains {
             best.id
         } else {
@@ -192,16 +199,16 @@ impl Consumers {
             };
             let is_active = consumer.id == chosen;
             consumer.standby = (drains || !is_active) && !planted!(AllConsumersActive);
-            if consumer.told_active.replace(is_active) != Some(is_active) {
+            if consumer.reported_active.replace(is_active) != Some(is_active) {
                 sink.activity(consumer.id, is_active);
             }
-            self.enter_round(index);
+            self.join_rotation(index);
         }
         (self.active.replace(chosen) != Some(chosen)).then_some(chosen)
     }
 
     /// The consumer, or what stands for its gets.
-    pub(super) fn holder_at(&mut self, id: ConsumerId) -> u32 {
+    pub(super) fn index_or_insert(&mut self, id: ConsumerId) -> u32 {
         match self.index_of(id) {
             Some(index) => index,
             None => self.insert(
@@ -210,7 +217,7 @@ impl Consumers {
                     no_ack: false,
                     exclusive: false,
                     prefetch: 0,
-                    by_leave: false,
+                    needs_permits: false,
                 },
                 false,
             ),
@@ -222,17 +229,17 @@ impl Consumers {
         let consumer = Consumer {
             id,
             subscription,
-            terms: Terms::default(),
-            holdings: Holdings::default(),
+            options: ConsumerOptions::default(),
+            unacked: UnackedSet::default(),
             arrival: self.arrivals,
             standby: false,
-            told_active: None,
+            reported_active: None,
             credit: i64::from(Credit::WINDOW.bytes),
-            leave: 0,
-            asked: false,
-            in_round: false,
+            permits: 0,
+            permits_requested: false,
+            in_rotation: false,
             subscribed,
-            away: false,
+            disconnected: false,
         };
         let index = match self.free.pop() {
             Some(index) => {
@@ -263,45 +270,45 @@ impl Consumers {
         let subscription = consumer.subscription;
         self.subscribed -= 1;
         self.election_due = true;
-        self.by_leave -= u32::from(subscription.by_leave);
+        self.permit_consumers -= u32::from(subscription.needs_permits);
         if subscription.exclusive {
             self.exclusive = false;
         }
-        self.forget_if_idle(index);
+        self.remove_if_idle(index);
         true
     }
 
-    fn forget_if_idle(&mut self, index: u32) {
+    fn remove_if_idle(&mut self, index: u32) {
         let Some(consumer) = self.get_mut(index) else {
             return;
         };
-        if consumer.subscribed || consumer.holdings.len() > 0 {
+        if consumer.subscribed || consumer.unacked.len() > 0 {
             return;
         }
-        let (id, in_round) = (consumer.id, consumer.in_round);
-        if in_round {
-            self.able.retain(|&(_, i)| i != index);
+        let (id, in_rotation) = (consumer.id, consumer.in_rotation);
+        if in_rotation {
+            self.rotation.retain(|&(_, i)| i != index);
         }
         self.index.remove(&id);
         self.list[index as usize] = None;
         self.free.push(index);
     }
 
-    /// See [`super::Queue::session_away`].
-    pub(super) fn session_away(&mut self, session: SessionId) {
+    /// See [`super::Queue::session_disconnected`].
+    pub(super) fn session_disconnected(&mut self, session: SessionId) {
         for id in self.of_session(session) {
             if let Some(index) = self.index_of(id)
                 && let Some(consumer) = self.get_mut(index)
             {
-                consumer.away = true;
+                consumer.disconnected = true;
             }
         }
     }
 
     /// Whether its session's link is broken, and it has not come back.
-    pub(super) fn is_away(&self, id: ConsumerId) -> bool {
+    pub(super) fn is_disconnected(&self, id: ConsumerId) -> bool {
         let index = self.index_of(id);
-        index.is_some_and(|index| self.get(index).away)
+        index.is_some_and(|index| self.get(index).disconnected)
     }
 
     pub(super) fn of_session(&self, session: SessionId) -> Vec<ConsumerId> {
@@ -312,26 +319,26 @@ impl Consumers {
     }
 
     /// Removes a consumer or getter and returns its messages, which the caller puts back at once.
-    pub(super) fn remove(&mut self, id: ConsumerId) -> Option<Holdings> {
+    pub(super) fn remove(&mut self, id: ConsumerId) -> Option<UnackedSet> {
         self.cancel(id);
         let index = self.index_of(id)?;
-        let holdings = std::mem::take(&mut self.get_mut(index)?.holdings);
-        self.forget_if_idle(index);
-        Some(holdings)
+        let unacked = std::mem::take(&mut self.get_mut(index)?.unacked);
+        self.remove_if_idle(index);
+        Some(unacked)
     }
 
     /// The consumer whose turn it is.
     #[inline]
-    pub(super) fn next_able(&mut self) -> Option<u32> {
+    pub(super) fn next_receiver(&mut self) -> Option<u32> {
         loop {
-            let (_, index) = *self.able.front()?;
+            let (_, index) = *self.rotation.front()?;
             if let Some(consumer) = self.get_mut(index) {
-                if consumer.able() {
+                if consumer.can_receive() {
                     return Some(index);
                 }
-                consumer.in_round = false;
+                consumer.in_rotation = false;
             }
-            self.able.pop_front();
+            self.rotation.pop_front();
         }
     }
 
@@ -340,35 +347,41 @@ impl Consumers {
     pub(super) fn charge(&mut self, index: u32, len: u32) {
         if let Some(consumer) = self.get_mut(index) {
             consumer.credit -= Credit::cost(len);
-            consumer.leave -= u32::from(consumer.subscription.by_leave);
+            consumer.permits -= u32::from(consumer.subscription.needs_permits);
         }
-        if self.able.len() > 1
-            && let Some((priority, index)) = self.able.pop_front()
+        if self.rotation.len() > 1
+            && let Some((priority, index)) = self.rotation.pop_front()
         {
-            self.line_up(priority, index);
+            self.insert_by_priority(priority, index);
         }
     }
 
-    fn enter_round(&mut self, index: u32) {
+    fn join_rotation(&mut self, index: u32) {
         if let Some(consumer) = self.get_mut(index)
-            && !consumer.in_round
-            && consumer.able()
+            && !consumer.in_rotation
+            && consumer.can_receive()
         {
-            consumer.in_round = true;
-            let priority = consumer.terms.priority;
-            self.line_up(priority, index);
+            consumer.in_rotation = true;
+            let priority = consumer.options.priority;
+            self.insert_by_priority(priority, index);
         }
     }
 
     /// Puts a consumer behind those of its priority.
     #[inline]
-    fn line_up(&mut self, priority: i32, index: u32) {
-        if self.able.back().is_none_or(|(last, _)| *last >= priority) || planted!(ConsumersUnranked)
+    fn insert_by_priority(&mut self, priority: i32, index: u32) {
+        if self
+            .rotation
+            .back()
+            .is_none_or(|(last, _)| *last >= priority)
+            || planted!(ConsumersUnranked)
         {
-            return self.able.push_back((priority, index));
+            return self.rotation.push_back((priority, index));
         }
-        let at = self.able.partition_point(|(other, _)| *other >= priority);
-        self.able.insert(at, (priority, index));
+        let at = self
+            .rotation
+            .partition_point(|(other, _)| *other >= priority);
+        self.rotation.insert(at, (priority, index));
     }
 
     /// True if the consumer can now take messages, or could ask for leave.
@@ -380,75 +393,75 @@ impl Consumers {
             let window = i64::from(Credit::WINDOW.bytes);
             consumer.credit = (consumer.credit + i64::from(credit.bytes)).min(window);
         }
-        self.enter_round(index);
+        self.join_rotation(index);
         true
     }
 
     /// False if there is no such consumer, so that the leave must go back.
-    pub(super) fn grant(&mut self, id: ConsumerId, count: u32) -> bool {
+    pub(super) fn grant_permits(&mut self, id: ConsumerId, count: u32) -> bool {
         let Some(index) = self.index_of(id) else {
             return false;
         };
         let Some(consumer) = self.get_mut(index) else {
             return false;
         };
-        if !consumer.subscribed || !consumer.subscription.by_leave {
+        if !consumer.subscribed || !consumer.subscription.needs_permits {
             return false;
         }
-        consumer.leave += count;
-        consumer.asked = false;
-        self.enter_round(index);
+        consumer.permits += count;
+        consumer.permits_requested = false;
+        self.join_rotation(index);
         true
     }
 
     /// Gives back leave that could not be used at once, so that another consumer of the channel may have it.
-    pub(super) fn give_back(&mut self, id: ConsumerId, sink: &mut impl Sink) {
+    pub(super) fn return_unused_permits(&mut self, id: ConsumerId, sink: &mut impl EventSink) {
         if let Some(consumer) = self.index_of(id).and_then(|i| self.get_mut(i)) {
-            let unused = std::mem::take(&mut consumer.leave);
+            let unused = std::mem::take(&mut consumer.permits);
             if unused > 0 {
-                sink.give_back(id, unused);
+                sink.return_permits(id, unused);
             }
         }
     }
 
-    pub(super) fn any_waits_for_leave(&self) -> bool {
-        self.by_leave > 0
+    pub(super) fn any_needs_permits(&self) -> bool {
+        self.permit_consumers > 0
     }
 
     /// Asks for leave for every consumer that could use some and has not asked yet.
-    pub(super) fn ask(&mut self, sink: &mut impl Sink) {
+    pub(super) fn request_permits(&mut self, sink: &mut impl EventSink) {
         for consumer in self.list.iter_mut().flatten() {
-            if consumer.waits_for_leave() {
-                consumer.asked = true;
-                sink.ask(consumer.id);
+            if consumer.should_request_permits() {
+                consumer.permits_requested = true;
+                sink.request_permits(consumer.id);
             }
         }
     }
 
-    pub(super) fn set_by_leave(&mut self, id: ConsumerId, by_leave: bool) {
+    pub(super) fn set_needs_permits(&mut self, id: ConsumerId, needs_permits: bool) {
         let Some(index) = self.index_of(id) else {
             return;
         };
         let Some(consumer) = self.get_mut(index) else {
             return;
         };
-        if !consumer.subscribed || consumer.subscription.by_leave == by_leave {
+        if !consumer.subscribed || consumer.subscription.needs_permits == needs_permits {
             return;
         }
-        consumer.subscription.by_leave = by_leave;
-        consumer.leave = 0;
-        consumer.asked = false;
-        if by_leave {
-            self.by_leave += 1;
+        consumer.subscription.needs_permits = needs_permits;
+        consumer.permits = 0;
+        consumer.permits_requested = false;
+        if needs_permits {
+            self.permit_consumers += 1;
         } else {
-            self.by_leave -= 1;
+            self.permit_consumers -= 1;
         }
-        self.enter_round(index);
+        self.join_rotation(index);
     }
 
     /// The holder may hold fewer messages than before.
-    pub(super) fn relieved(&mut self, index: u32) {
-        self.enter_round(index);
-        self.forget_if_idle(index);
+    pub(super) fn refresh(&mut self, index: u32) {
+        self.join_rotation(index);
+        self.remove_if_idle(index);
     }
 }

@@ -5,17 +5,17 @@
 //! publishes that it might refuse wait. Only those in one batch with a settlement that begins the
 //! count are judged by the estimate.
 
-use super::reading::Miss;
-use super::{Context, Queue};
+use super::reading::LookupMiss;
+use super::{Queue, QueueEnv};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 #[derive(Debug, Default)]
-pub(super) struct Counting {
+pub(super) struct ByteRecount {
     /// Messages that were counted with an estimate, and that.
     estimated: Vec<(u64, u32)>,
     /// Correcting those is not enough.
-    is_of_all: bool,
+    is_full: bool,
     /// Body bytes of the messages that were read for it, by position.
     sizes: BTreeMap<u64, u32>,
     /// Runs that are still to be read, the last one first.
@@ -24,63 +24,67 @@ pub(super) struct Counting {
 
 impl Queue {
     /// The bytes of the ready messages may be an estimate from now on.
-    pub(super) fn doubt_bytes(&mut self) {
-        if self.has_limited_bytes() {
-            self.counting.get_or_insert_default().is_of_all = true;
+    pub(super) fn schedule_recount(&mut self) {
+        if self.needs_exact_bytes() {
+            self.recount.get_or_insert_default().is_full = true;
         }
     }
 
     /// A message has become ready with an estimate of its bytes.
-    pub(super) fn doubt_bytes_of(&mut self, position: u64, estimate: u32) {
-        if self.has_limited_bytes() {
-            let counting = self.counting.get_or_insert_default();
-            counting.estimated.push((position, estimate));
+    pub(super) fn schedule_recount_of(&mut self, position: u64, estimate: u32) {
+        if self.needs_exact_bytes() {
+            let recount = self.recount.get_or_insert_default();
+            recount.estimated.push((position, estimate));
         }
     }
 
-    fn has_limited_bytes(&self) -> bool {
-        self.replicated.is_some() && self.rules.bytes_max.is_some() && self.ready.len() > 0
+    fn needs_exact_bytes(&self) -> bool {
+        self.replicated.is_some() && self.settings.bytes_max.is_some() && self.ready.len() > 0
     }
 
     /// Whether it has a limit of bytes, and does not know yet how many it has.
     #[inline]
-    pub(crate) fn is_counting(&self) -> bool {
-        self.counting.is_some()
+    pub(crate) fn is_recounting(&self) -> bool {
+        self.recount.is_some()
     }
 
     /// Counts, as far as that is possible without the disk.
-    pub(super) fn count_bytes(&mut self, context: &mut impl Context) {
-        let Some(mut counting) = self.counting.take() else {
+    pub(super) fn advance_recount(&mut self, context: &mut impl QueueEnv) {
+        let Some(mut recount) = self.recount.take() else {
             return;
         };
-        if self.correct(&mut counting, context) && !counting.is_of_all {
+        if self.correct_estimates(&mut recount, context) && !recount.is_full {
             return;
         }
-        while counting.is_of_all && self.read_sizes(&mut counting, context) {
-            let bytes = counting.sum(self.ready.runs(), context);
-            if counting.unread.is_empty() {
+        while recount.is_full && self.read_sizes(&mut recount, context) {
+            let bytes = recount.sum(self.ready.runs(), context);
+            if recount.unread.is_empty() {
                 self.ready.bytes = bytes;
                 return;
             }
         }
-        self.counting = Some(counting);
+        self.recount = Some(recount);
     }
 
     /// Puts sizes in the place of estimates. False if a record is awaited.
-    fn correct(&mut self, counting: &mut Counting, context: &mut impl Context) -> bool {
-        while !counting.is_of_all
-            && let Some(&(position, estimate)) = counting.estimated.last()
+    fn correct_estimates(
+        &mut self,
+        recount: &mut ByteRecount,
+        context: &mut impl QueueEnv,
+    ) -> bool {
+        while !recount.is_full
+            && let Some(&(position, estimate)) = recount.estimated.last()
         {
-            match self.see_ready(position, context) {
-                Ok(seen) => {
-                    let with_both = self.ready.bytes + u64::from(seen.head.body_bytes);
+            match self.lookup_ready(position, context) {
+                Ok(info) => {
+                    let with_both = self.ready.bytes + u64::from(info.metadata.body_bytes);
                     self.ready.bytes = with_both.saturating_sub(estimate.into());
-                    counting.estimated.pop();
+                    recount.estimated.pop();
                 }
-                Err(Miss::Lost) => counting.is_of_all = true,
-                Err(Miss::Awaited) => {
-                    let next = counting.estimated.iter().rev().map(|(at, _)| *at);
-                    self.want_next(position, |_, count| next.take(count).collect());
+                Err(LookupMiss::Unavailable) => recount.is_full = true,
+                Err(LookupMiss::Awaited) => {
+                    let next = recount.estimated.iter().rev().map(|(at, _)| *at);
+                    self.hint_next(position, |_, count| next.take(count).collect());
                     return false;
                 }
             }
@@ -89,29 +93,29 @@ impl Queue {
     }
 
     /// False if a record is awaited.
-    fn read_sizes(&mut self, counting: &mut Counting, context: &mut impl Context) -> bool {
-        while let Some(run) = counting.unread.last_mut() {
+    fn read_sizes(&mut self, recount: &mut ByteRecount, context: &mut impl QueueEnv) -> bool {
+        while let Some(run) = recount.unread.last_mut() {
             let position = run.start;
-            let body_bytes = match self.see(position, context) {
-                Ok(seen) => seen.head.body_bytes,
-                Err(Miss::Lost) => 0,
-                Err(Miss::Awaited) => {
-                    let next = counting.unread.iter().rev().cloned().flatten();
-                    self.want_next(position, |_, count| next.take(count).collect());
+            let body_bytes = match self.lookup(position, context) {
+                Ok(info) => info.metadata.body_bytes,
+                Err(LookupMiss::Unavailable) => 0,
+                Err(LookupMiss::Awaited) => {
+                    let next = recount.unread.iter().rev().cloned().flatten();
+                    self.hint_next(position, |_, count| next.take(count).collect());
                     return false;
                 }
             };
-            counting.sizes.insert(position, body_bytes);
+            recount.sizes.insert(position, body_bytes);
             run.start += 1;
-            counting.unread.pop_if(|run| run.start == run.end);
+            recount.unread.pop_if(|run| run.start == run.end);
         }
         true
     }
 }
 
-impl Counting {
+impl ByteRecount {
     /// The bytes of these messages. It lacks those that are unread afterwards.
-    fn sum(&mut self, runs: Vec<Range<u64>>, context: &impl Context) -> u64 {
+    fn sum(&mut self, runs: Vec<Range<u64>>, context: &impl QueueEnv) -> u64 {
         let mut bytes = 0;
         for mut run in runs {
             while !run.is_empty() {

@@ -1,13 +1,16 @@
 //! Consumers come and go, and ready messages go out to them.
 
-use super::holdings::Holding;
-use super::reading::{Accuracy, Miss};
-use super::{Change, ConsumeError, Context, Delivery, Queue, Record, Seen, Service, Sink};
-use crate::cause::Cause;
-use crate::headers::presented;
-use crate::mark::{Mark, Reason};
+use super::holdings::UnackedMessage;
+use super::reading::{LookupMiss, SizeAccuracy};
+use super::{
+    ConsumeError, Delivery, EventSink, MessageInfo, Queue, QueueChange, QueueEnv, Record,
+    ServiceMode,
+};
+use crate::cause::ChangeCause;
+use crate::headers::rewrite_for_delivery;
+use crate::mark::{DeathReason, DeliveryState};
 use warren_model::message::extension;
-use warren_model::{ConsumerId, Credit, Subscription, Terms};
+use warren_model::{ConsumerId, ConsumerOptions, Credit, Subscription};
 
 /// Gives a message to the sink as a consumer is to see it; returns the bytes that its session will
 /// give credit for.
@@ -15,10 +18,10 @@ use warren_model::{ConsumerId, Credit, Subscription, Terms};
 fn send(
     to: ConsumerId,
     (position, record): (u64, &Record<'_>),
-    (redelivered, counts): (bool, Option<&Mark>),
-    sink: &mut impl Sink,
+    (redelivered, counts): (bool, Option<&DeliveryState>),
+    sink: &mut impl EventSink,
 ) -> u32 {
-    let rewritten = presented(record.bytes(), counts);
+    let rewritten = rewrite_for_delivery(record.bytes(), counts);
     let (block, offset, len) = match &rewritten {
         Some(rewritten) => (rewritten, 0, rewritten.len() as u32),
         None => (record.block, record.offset, record.len),
@@ -42,21 +45,22 @@ impl Queue {
         &mut self,
         id: ConsumerId,
         subscription: Subscription,
-        terms: Terms,
-        context: &mut impl Context,
+        options: ConsumerOptions,
+        context: &mut impl QueueEnv,
     ) -> Result<(), ConsumeError> {
-        self.begin_anew(id, context);
-        let single_active = self.rules.single_active_consumer;
-        self.consumers.add(id, subscription, terms, single_active)?;
-        self.pump(context);
+        self.reset_if_disconnected(id, context);
+        let single_active = self.settings.single_active_consumer;
+        self.consumers
+            .add(id, subscription, options, single_active)?;
+        self.dispatch(context);
         Ok(())
     }
 
     /// A session that asks again after its link broke, instead of saying what it holds, has had no
     /// answer: the messages that it was given lie in their places again.
-    pub(crate) fn begin_anew(&mut self, id: ConsumerId, context: &mut impl Context) {
-        if self.consumers.is_away(id) {
-            self.dismiss(id, Cause::LinkLost, context);
+    pub(crate) fn reset_if_disconnected(&mut self, id: ConsumerId, context: &mut impl QueueEnv) {
+        if self.consumers.is_disconnected(id) {
+            self.remove_consumer(id, ChangeCause::LinkLost, context);
         }
     }
 
@@ -66,144 +70,173 @@ impl Queue {
     }
 
     /// A consumer's session has written out deliveries and can take as many more.
-    pub(crate) fn credit(&mut self, id: ConsumerId, credit: Credit, context: &mut impl Context) {
+    pub(crate) fn add_credit(
+        &mut self,
+        id: ConsumerId,
+        credit: Credit,
+        context: &mut impl QueueEnv,
+    ) {
         if self.consumers.add_credit(id, credit) {
-            self.pump(context);
+            self.dispatch(context);
         }
     }
 
-    /// Leave for `count` messages, asked for through [`Sink::ask`].
-    pub(crate) fn grant(&mut self, id: ConsumerId, count: u32, context: &mut impl Context) {
-        if !self.consumers.grant(id, count) {
-            return context.give_back(id, count);
+    /// Leave for `count` messages, asked for through [`EventSink::request_permits`].
+    pub(crate) fn grant_permits(
+        &mut self,
+        id: ConsumerId,
+        count: u32,
+        context: &mut impl QueueEnv,
+    ) {
+        if !self.consumers.grant_permits(id, count) {
+            return context.return_permits(id, count);
         }
-        self.pump(context);
-        self.consumers.give_back(id, context);
-        self.pump(context);
+        self.dispatch(context);
+        self.consumers.return_unused_permits(id, context);
+        self.dispatch(context);
     }
 
     /// Changes whether a consumer needs leave (basic.qos with global set or lifted on its channel).
-    pub(crate) fn set_by_leave(
+    pub(crate) fn set_needs_permits(
         &mut self,
         id: ConsumerId,
-        by_leave: bool,
-        context: &mut impl Context,
+        needs_permits: bool,
+        context: &mut impl QueueEnv,
     ) {
-        self.consumers.set_by_leave(id, by_leave);
-        self.pump(context);
+        self.consumers.set_needs_permits(id, needs_permits);
+        self.dispatch(context);
     }
 
     /// Takes the next ready message without a subscription. `id` holds it until it settles it,
     /// unless `no_ack`. Of a replicated queue it does even then: a message that was taken for good
     /// here would be lost with this leader.
-    pub(crate) fn get(&mut self, id: ConsumerId, no_ack: bool, context: &mut impl Context) -> bool {
-        self.begin_anew(id, context);
-        let Some(seen) = self.delivers().then(|| self.take_next(context)).flatten() else {
+    pub(crate) fn get(
+        &mut self,
+        id: ConsumerId,
+        no_ack: bool,
+        context: &mut impl QueueEnv,
+    ) -> bool {
+        self.reset_if_disconnected(id, context);
+        let Some(info) = self
+            .can_deliver()
+            .then(|| self.take_next(context))
+            .flatten()
+        else {
             self.flow.get_empty += 1;
             return false;
         };
         self.flow.get += u64::from(!no_ack);
         self.flow.get_no_ack += u64::from(no_ack);
-        self.send_taken(id, seen.position, context);
+        self.send_detached(id, info.position, context);
         if no_ack && self.replicated.is_none() {
-            self.remove(seen.position, Cause::Taken);
+            self.remove(info.position, ChangeCause::Taken);
         } else {
-            let holder = self.consumers.holder_at(id);
-            self.hold(holder, (&seen, Accuracy::Exact), context.now_ms());
+            let holder = self.consumers.index_or_insert(id);
+            self.add_unacked(holder, (&info, SizeAccuracy::Exact), context.now_ms());
         }
         true
     }
 
     /// Whether a get has to wait for the record of the next message.
-    pub(crate) fn awaits_head(&mut self, context: &mut impl Context) -> bool {
-        let head = self.ready.first().filter(|_| self.delivers());
-        head.is_some_and(|head| matches!(self.see_in_line(head, context), Err(Miss::Awaited)))
+    pub(crate) fn awaits_head(&mut self, context: &mut impl QueueEnv) -> bool {
+        let head = self.ready.first().filter(|_| self.can_deliver());
+        head.is_some_and(|head| {
+            matches!(
+                self.lookup_in_order(head, context),
+                Err(LookupMiss::Awaited)
+            )
+        })
     }
 
     #[inline]
-    pub(super) fn delivers(&self) -> bool {
-        self.service == Service::Full && !self.paused
+    pub(super) fn can_deliver(&self) -> bool {
+        self.mode == ServiceMode::Full && !self.paused
     }
 
     /// Hands ready messages to consumers, in turn, until one of the two runs out.
-    pub(super) fn pump(&mut self, context: &mut impl Context) {
-        if self.rules.single_active_consumer
-            && self.service != Service::Suspended
-            && let Some(active) = self.consumers.elect(self.rules.quorum, context)
+    pub(super) fn dispatch(&mut self, context: &mut impl QueueEnv) {
+        if self.settings.single_active_consumer
+            && self.mode != ServiceMode::Suspended
+            && let Some(active) = self.consumers.elect(self.settings.quorum, context)
         {
-            self.log(Change::Active(active));
+            self.log(QueueChange::Active(active));
         }
-        if !self.delivers() || self.is_counting() {
+        if !self.can_deliver() || self.is_recounting() {
             return;
         }
         while self.ready.len() > 0
-            && let Some(index) = self.consumers.next_able()
-            && let Some(seen) = self.take_next(context)
+            && let Some(index) = self.consumers.next_receiver()
+            && let Some(info) = self.take_next(context)
         {
-            self.records.preload_behind(seen.position);
-            self.deliver_taken(index, &seen, context);
+            self.records.preload_after(info.position);
+            self.deliver_detached(index, &info, context);
         }
         // Leave for a message that is still on disk would only be given back.
-        if self.consumers.any_waits_for_leave()
+        if self.consumers.any_needs_permits()
             && (self.ready.first()).is_some_and(|head| !self.awaited().contains(&head))
         {
-            self.consumers.ask(context);
+            self.consumers.request_permits(context);
         }
     }
 
     /// Delivers a message that is in no state, and whose record is in memory.
     #[inline]
-    pub(super) fn deliver_taken(&mut self, index: u32, seen: &Seen, context: &mut impl Context) {
-        let len = self.send_taken(self.consumers.get(index).id, seen.position, context);
-        if !self.delivered(index, seen, len, context.now_ms()) {
-            self.remove(seen.position, Cause::Taken);
+    pub(super) fn deliver_detached(
+        &mut self,
+        index: u32,
+        info: &MessageInfo,
+        context: &mut impl QueueEnv,
+    ) {
+        let len = self.send_detached(self.consumers.get(index).id, info.position, context);
+        if !self.record_delivery(index, info, len, context.now_ms()) {
+            self.remove(info.position, ChangeCause::Taken);
         }
     }
 
     /// Delivers a message as it arrives, if somebody can take it, whatever its time to live. It
     /// touches the queue's memory only if it may come back and `stays_in_memory` says so.
     #[inline]
-    pub(super) fn deliver_at_once(
+    pub(super) fn deliver_on_arrival(
         &mut self,
-        seen: &Seen,
+        info: &MessageInfo,
         record: &Record<'_>,
         stays_in_memory: bool,
-        context: &mut impl Context,
+        context: &mut impl QueueEnv,
     ) -> bool {
         let Some(index) = self
-            .delivers()
-            .then(|| self.consumers.next_able())
+            .can_deliver()
+            .then(|| self.consumers.next_receiver())
             .flatten()
         else {
             return false;
         };
         let to = self.consumers.get(index).id;
-        let len = send(to, (seen.position, record), (false, None), context);
-        if !self.delivered(index, seen, len, context.now_ms()) {
-            self.log(Change::Removed(
-                seen.position..seen.position + 1,
-                Cause::Taken,
+        let len = send(to, (info.position, record), (false, None), context);
+        if !self.record_delivery(index, info, len, context.now_ms()) {
+            self.log(QueueChange::Removed(
+                info.position..info.position + 1,
+                ChangeCause::Taken,
             ));
         } else if stays_in_memory {
-            self.records.push(seen.position, record);
+            self.records.push(info.position, record);
         }
         true
     }
 
     /// Takes the first ready message that has not expired. Its record is in memory.
     #[inline(always)]
-    fn take_next(&mut self, context: &mut impl Context) -> Option<Seen> {
+    fn take_next(&mut self, context: &mut impl QueueEnv) -> Option<MessageInfo> {
         loop {
-            let seen = self.see_in_line(self.ready.first()?, context).ok()?;
-            let is_expired = self.deadline_ms(&seen) <= context.now_ms();
-            if is_expired && !(context.rules_are_current() && self.step()) {
+            let info = self.lookup_in_order(self.ready.first()?, context).ok()?;
+            let is_expired = self.deadline_ms(&info) <= context.now_ms();
+            if is_expired && !(context.settings_are_current() && self.spend_budget()) {
                 return None;
             }
-            self.take_ready(&seen);
+            self.take_ready(&info);
             if !is_expired {
-                return Some(seen);
+                return Some(info);
             }
-            self.die(seen.position, Reason::Expired, true);
+            self.dead_letter(info.position, DeathReason::Expired, true);
         }
     }
 
@@ -211,14 +244,14 @@ impl Queue {
     #[inline]
     pub(super) fn is_redelivery(&self, position: u64) -> bool {
         let inherited = self.replicated.as_ref().map_or(0, |r| r.inherited);
-        position < inherited || self.marks.get(position).is_some_and(|m| m.returns > 0)
+        position < inherited || self.states.get(position).is_some_and(|m| m.returns > 0)
     }
 
     #[inline]
-    fn send_taken(&mut self, to: ConsumerId, position: u64, sink: &mut impl Sink) -> u32 {
+    fn send_detached(&mut self, to: ConsumerId, position: u64, sink: &mut impl EventSink) -> u32 {
         let redelivered = self.is_redelivery(position);
         self.flow.redeliver += u64::from(redelivered);
-        let counts = self.marks.get(position).filter(|_| self.rules.quorum);
+        let counts = self.states.get(position).filter(|_| self.settings.quorum);
         let record = self.records.get(position);
         record.map_or(0, |record| {
             let counts = counts.as_ref();
@@ -228,37 +261,42 @@ impl Queue {
 
     /// Keeps the books of a delivery. True if the consumer holds the message now.
     #[inline]
-    fn delivered(&mut self, index: u32, seen: &Seen, len: u32, now_ms: u64) -> bool {
+    fn record_delivery(&mut self, index: u32, info: &MessageInfo, len: u32, now_ms: u64) -> bool {
         let consumer = self.consumers.get(index);
-        let holds = !consumer.subscription.no_ack;
-        let acknowledges = holds && !consumer.terms.no_ack;
+        let stays_unacked = !consumer.subscription.no_ack;
+        let acknowledges = stays_unacked && !consumer.options.no_ack;
         self.flow.deliver += u64::from(acknowledges);
         self.flow.deliver_no_ack += u64::from(!acknowledges);
         self.consumers.charge(index, len);
-        if holds {
-            self.hold(index, (seen, Accuracy::Exact), now_ms);
+        if stays_unacked {
+            self.add_unacked(index, (info, SizeAccuracy::Exact), now_ms);
         }
-        holds
+        stays_unacked
     }
 
     /// A message that is in no other state is with this consumer.
     #[inline]
-    pub(super) fn hold(&mut self, index: u32, (seen, accuracy): (&Seen, Accuracy), since_ms: u64) {
+    pub(super) fn add_unacked(
+        &mut self,
+        index: u32,
+        (info, accuracy): (&MessageInfo, SizeAccuracy),
+        since_ms: u64,
+    ) {
         self.unacked += 1;
-        self.unacked_bytes += u64::from(seen.head.body_bytes);
+        self.unacked_bytes += u64::from(info.metadata.body_bytes);
         if let Some(replicated) = &mut self.replicated {
-            replicated.delivered_to = replicated.delivered_to.max(seen.position + 1);
+            replicated.delivered_to = replicated.delivered_to.max(info.position + 1);
         }
         if let Some(consumer) = self.consumers.get_mut(index) {
-            consumer.holdings.insert(Holding {
-                position: seen.position,
+            consumer.unacked.insert(UnackedMessage {
+                position: info.position,
                 since_ms,
-                body_bytes: seen.head.body_bytes,
+                body_bytes: info.metadata.body_bytes,
                 accuracy,
-                priority: self.rules.priority(seen.head.priority),
+                priority: self.settings.priority(info.metadata.priority),
             });
             self.expiry
-                .watch_holding(&consumer.terms, &self.rules, since_ms);
+                .schedule_consumer_timeout(&consumer.options, &self.settings, since_ms);
         }
     }
 }

@@ -1,18 +1,18 @@
 //! Messages die: they are dropped, go to the dead-letter exchange, or are parked.
 //!
-//! Flow: [`Queue::die`] marks a message as dying. Once the log has that, no leader delivers it any
-//! more, and it is sent on. It leaves the queue when its targets have it ([`Queue::forwarded`]). A
+//! Flow: [`Queue::dead_letter`] marks a message as dying. Once the log has that, no leader delivers it any
+//! more, and it is sent on. It leaves the queue when its targets have it ([`Queue::complete_dead_letter`]). A
 //! new leader sends again what it finds dying, so a dead letter arrives at least once.
 
-use super::reading::Miss;
-use super::{Context, Queue};
-use crate::cause::Cause;
-use crate::mark::{Mark, Reason, State};
+use super::reading::LookupMiss;
+use super::{Queue, QueueEnv};
+use crate::cause::ChangeCause;
+use crate::mark::{DeathReason, DeliveryPhase, DeliveryState};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use warren_model::planted;
-use warren_model::rules::Strategy;
+use warren_model::rules::DeadLetterStrategy;
 
 /// Parked messages of one queue at most; then the oldest is dropped.
 pub const PARKED_MAX: usize = 100_000;
@@ -21,9 +21,9 @@ const PARKED_BYTES_MAX: u64 = 16 << 20;
 /// Record bytes of one queue's dead letters that are under way at once.
 const WINDOW_BYTES: u64 = 2 << 20;
 /// The same as the queue is deleted, and cannot send the rest later.
-const LAST_WINDOW_BYTES: u64 = 64 << 20;
+const FINAL_WINDOW_BYTES: u64 = 64 << 20;
 /// A dead letter's cost beside its record.
-const LETTER_COST: u32 = 256;
+const DEAD_LETTER_OVERHEAD: u32 = 256;
 
 /// A message for the dead-letter exchange, as it lay in its queue.
 #[derive(Clone, Debug)]
@@ -31,16 +31,16 @@ pub struct DeadLetter {
     /// Its position.
     pub position: u64,
     /// Why it died.
-    pub reason: Reason,
+    pub reason: DeathReason,
     /// Its record.
     pub record: Bytes,
 }
 
 /// The fate of a dead letter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum DeadLetterOutcome {
     /// Its targets have it.
-    Taken,
+    Confirmed,
     /// It goes nowhere, as the cycle rule or the strategy at-most-once has it.
     Dropped,
     /// The exchange is missing, or leads nowhere.
@@ -48,8 +48,8 @@ pub enum Fate {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Parked {
-    pub(super) reason: Reason,
+pub(super) struct ParkedMessage {
+    pub(super) reason: DeathReason,
     pub(super) since_ms: u64,
     /// Record bytes in memory.
     bytes: u32,
@@ -57,33 +57,38 @@ pub(super) struct Parked {
 
 /// A queue's dying and parked messages.
 #[derive(Debug, Default)]
-pub(super) struct Dead {
+pub(super) struct DeadLetterState {
     /// Dying messages, whether the log has that yet or not.
-    dying: u64,
+    dead_lettering: u64,
     /// Number and position of the latest death. Neighbours share a number, and an entry's bytes.
     latest: (u64, u64),
     /// Position, number and reason of deaths that the log does not have yet, in order.
-    unlogged: VecDeque<(u64, u64, Reason)>,
+    unlogged: VecDeque<(u64, u64, DeathReason)>,
     /// Runs that are to be sent, by number and end: start and reason.
-    unsent: BTreeMap<(u64, u64), (u64, Reason)>,
+    unsent: BTreeMap<(u64, u64), (u64, DeathReason)>,
     /// Reason and cost, by position.
-    under_way: BTreeMap<u64, (Reason, u32)>,
-    under_way_bytes: u64,
-    pub(super) parked: BTreeMap<u64, Parked>,
+    in_flight: BTreeMap<u64, (DeathReason, u32)>,
+    in_flight_bytes: u64,
+    pub(super) parked: BTreeMap<u64, ParkedMessage>,
     parked_bytes: u64,
 }
 
-impl Dead {
-    pub(super) fn restore_dying(&mut self, position: u64, number: u64, reason: Reason) {
-        self.dying += 1;
+impl DeadLetterState {
+    pub(super) fn restore_dead_lettering(
+        &mut self,
+        position: u64,
+        number: u64,
+        reason: DeathReason,
+    ) {
+        self.dead_lettering += 1;
         self.latest.0 = self.latest.0.max(number + 1);
-        self.may_send(position..position + 1, number, reason);
+        self.queue_for_sending(position..position + 1, number, reason);
     }
 
-    pub(super) fn restore_parked(&mut self, position: u64, since_ms: u64, reason: Reason) {
+    pub(super) fn restore_parked(&mut self, position: u64, since_ms: u64, reason: DeathReason) {
         self.parked.insert(
             position,
-            Parked {
+            ParkedMessage {
                 reason,
                 since_ms,
                 bytes: 0,
@@ -91,12 +96,12 @@ impl Dead {
         );
     }
 
-    fn may_send(&mut self, positions: Range<u64>, number: u64, reason: Reason) {
+    fn queue_for_sending(&mut self, positions: Range<u64>, number: u64, reason: DeathReason) {
         self.unsent
             .insert((number, positions.end), (positions.start, reason));
     }
 
-    fn next_unsent(&self) -> Option<(u64, Reason)> {
+    fn next_unsent(&self) -> Option<(u64, DeathReason)> {
         self.unsent.first_key_value().map(|(_, next)| *next)
     }
 
@@ -122,166 +127,182 @@ impl Dead {
 }
 
 impl Queue {
-    pub(super) fn dead(&mut self) -> &mut Dead {
-        self.dead.get_or_insert_default()
+    pub(super) fn dead_letter_state(&mut self) -> &mut DeadLetterState {
+        self.dead_letters.get_or_insert_default()
     }
 
     /// Messages on their way to the dead-letter exchange.
-    pub(crate) fn dying(&self) -> u64 {
-        self.dead.as_ref().map_or(0, |dead| dead.dying)
+    pub(crate) fn dead_lettering(&self) -> u64 {
+        self.dead_letters
+            .as_ref()
+            .map_or(0, |dead| dead.dead_lettering)
     }
 
     /// A message that is in no other state dies. Unless the rules are known to be the newest, it
     /// is kept until they are: they may name a dead-letter exchange by now.
-    pub(super) fn die(&mut self, position: u64, reason: Reason, rules_are_current: bool) {
-        if self.rules.dead_letters.is_none() && rules_are_current && reason != Reason::DeliveryLimit
+    pub(super) fn dead_letter(
+        &mut self,
+        position: u64,
+        reason: DeathReason,
+        settings_are_current: bool,
+    ) {
+        if self.settings.dead_letters.is_none()
+            && settings_are_current
+            && reason != DeathReason::DeliveryLimit
         {
-            return self.drop_dead(position, reason.into());
+            return self.discard(position, reason.into());
         }
-        self.marks.remove(position..position + 1);
+        self.states.remove(position..position + 1);
         let is_replicated = self.replicated.is_some();
-        let dead = self.dead();
+        let dead = self.dead_letter_state();
         let number = dead.latest.0 + u64::from(position != dead.latest.1 + 1);
-        (dead.latest, dead.dying) = ((number, position), dead.dying + 1);
+        (dead.latest, dead.dead_lettering) = ((number, position), dead.dead_lettering + 1);
         if is_replicated {
             dead.unlogged.push_back((position, number, reason));
         } else {
-            dead.may_send(position..position + 1, number, reason);
+            dead.queue_for_sending(position..position + 1, number, reason);
         }
-        self.log_mark(
+        self.log_state(
             position,
-            Mark::default().standing(State::Dying(reason), number),
+            DeliveryState::default().with_phase(DeliveryPhase::DeadLettering(reason), number),
             reason.into(),
         );
     }
 
-    fn drop_dead(&mut self, position: u64, cause: Cause) {
+    fn discard(&mut self, position: u64, cause: ChangeCause) {
         self.flow.drop += 1;
         self.remove(position, cause);
     }
 
     /// The log has applied a mark that this queue gave.
-    pub(crate) fn marked(&mut self, positions: Range<u64>, mark: Mark) {
-        if let State::Dying(reason) = mark.state {
-            let dead = self.dead();
-            let is_logged = |(position, ..): &mut (u64, u64, Reason)| positions.contains(position);
+    pub(crate) fn state_applied(&mut self, positions: Range<u64>, state: DeliveryState) {
+        if let DeliveryPhase::DeadLettering(reason) = state.phase {
+            let dead = self.dead_letter_state();
+            let is_logged =
+                |(position, ..): &mut (u64, u64, DeathReason)| positions.contains(position);
             while dead.unlogged.pop_front_if(is_logged).is_some() {}
-            dead.may_send(positions, mark.at, reason);
+            dead.queue_for_sending(positions, state.at, reason);
         }
     }
 
-    pub(super) fn send_dead_letters(&mut self, context: &mut impl Context) {
+    pub(super) fn send_dead_letters(&mut self, context: &mut impl QueueEnv) {
         self.send_within(WINDOW_BYTES, context);
     }
 
     /// False if it has to stop for a record that is awaited.
-    fn send_within(&mut self, window_bytes: u64, context: &mut impl Context) -> bool {
+    fn send_within(&mut self, window_bytes: u64, context: &mut impl QueueEnv) -> bool {
         while let Some(dead) = self
-            .dead
+            .dead_letters
             .as_ref()
-            .filter(|d| d.under_way_bytes < window_bytes)
+            .filter(|d| d.in_flight_bytes < window_bytes)
             && let Some((position, reason)) = dead.next_unsent()
         {
-            if self.rules.dead_letters.is_none() {
-                self.dead().pop_unsent();
-                let parks = reason == Reason::DeliveryLimit;
-                self.bury(position, reason, parks, context.now_ms());
+            if self.settings.dead_letters.is_none() {
+                self.dead_letter_state().pop_unsent();
+                let parks = reason == DeathReason::DeliveryLimit;
+                self.park_or_discard(position, reason, parks, context.now_ms());
                 continue;
             }
-            if matches!(self.see(position, context), Err(Miss::Awaited)) {
-                self.want_next(position, |queue, count| {
-                    queue.dead().all_unsent().take(count).collect()
+            if matches!(self.lookup(position, context), Err(LookupMiss::Awaited)) {
+                self.hint_next(position, |queue, count| {
+                    queue.dead_letter_state().all_unsent().take(count).collect()
                 });
                 return false;
             }
             let Some(record) = self.records.get(position) else {
                 break;
             };
-            let cost = record.len.saturating_add(LETTER_COST);
+            let cost = record.len.saturating_add(DEAD_LETTER_OVERHEAD);
             let record = record.block.slice_ref(record.bytes());
-            let dead = self.dead();
+            let dead = self.dead_letter_state();
             dead.pop_unsent();
-            dead.under_way.insert(position, (reason, cost));
-            dead.under_way_bytes += u64::from(cost);
-            self.put_away(position);
+            dead.in_flight.insert(position, (reason, cost));
+            dead.in_flight_bytes += u64::from(cost);
+            self.evict_record(position);
             context.dead_letter(DeadLetter {
                 position,
                 reason,
                 record,
             });
             if planted!(DeadLetterSettledEarly) {
-                self.forwarded(position, Fate::Taken, context.now_ms());
+                self.complete_dead_letter(position, DeadLetterOutcome::Confirmed, context.now_ms());
             }
         }
         true
     }
 
     /// A dead letter has come to the end of its way.
-    pub(crate) fn forwarded(&mut self, position: u64, fate: Fate, now_ms: u64) {
-        let dead = self.dead();
-        let Some((reason, cost)) = dead.under_way.remove(&position) else {
+    pub(crate) fn complete_dead_letter(
+        &mut self,
+        position: u64,
+        outcome: DeadLetterOutcome,
+        now_ms: u64,
+    ) {
+        let dead = self.dead_letter_state();
+        let Some((reason, cost)) = dead.in_flight.remove(&position) else {
             return;
         };
-        dead.under_way_bytes -= u64::from(cost);
-        if fate == Fate::Taken {
-            dead.dying -= 1;
+        dead.in_flight_bytes -= u64::from(cost);
+        if outcome == DeadLetterOutcome::Confirmed {
+            dead.dead_lettering -= 1;
             self.flow.dead_letter += 1;
-            return self.remove(position, Cause::Forwarded);
+            return self.remove(position, ChangeCause::Forwarded);
         }
-        let parks = fate == Fate::Unroutable && self.rules.strategy() != Some(Strategy::AtMostOnce);
-        self.bury(position, reason, parks, now_ms);
+        let parks = outcome == DeadLetterOutcome::Unroutable
+            && self.settings.strategy() != Some(DeadLetterStrategy::AtMostOnce);
+        self.park_or_discard(position, reason, parks, now_ms);
     }
 
     /// A dying message has nowhere to go.
-    fn bury(&mut self, position: u64, reason: Reason, parks: bool, since_ms: u64) {
-        self.dead().dying -= 1;
+    fn park_or_discard(&mut self, position: u64, reason: DeathReason, parks: bool, since_ms: u64) {
+        self.dead_letter_state().dead_lettering -= 1;
         if !parks || planted!(ParkedDropped) {
-            return self.drop_dead(position, Cause::Unroutable);
+            return self.discard(position, ChangeCause::Unroutable);
         }
-        self.put_away(position);
-        self.log_mark(
+        self.evict_record(position);
+        self.log_state(
             position,
-            Mark::default().standing(State::Parked(reason), since_ms),
-            Cause::Unroutable,
+            DeliveryState::default().with_phase(DeliveryPhase::Parked(reason), since_ms),
+            ChangeCause::Unroutable,
         );
         let bytes = self.records.get(position).map_or(0, |record| record.len);
-        let dead = self.dead();
+        let dead = self.dead_letter_state();
         dead.parked.insert(
             position,
-            Parked {
+            ParkedMessage {
                 reason,
                 since_ms,
                 bytes,
             },
         );
         dead.parked_bytes += u64::from(bytes);
-        while let Some(dead) = &mut self.dead
+        while let Some(dead) = &mut self.dead_letters
             && (dead.parked.len() > PARKED_MAX || dead.parked_bytes > PARKED_BYTES_MAX)
             && let Some((&oldest, _)) = dead.parked.first_key_value()
         {
             dead.unpark(oldest);
-            self.drop_dead(oldest, Cause::Unroutable);
+            self.discard(oldest, ChangeCause::Unroutable);
         }
     }
 
-    /// The queue is deleted: tells its consumers. Call [`Queue::send_last_letters`] next.
+    /// The queue is deleted: tells its consumers. Call [`Queue::flush_dead_letters`] next.
     /// Returns the number of ready messages that go with it.
-    pub(crate) fn delete(&mut self, context: &mut impl Context) -> u64 {
+    pub(crate) fn delete(&mut self, context: &mut impl QueueEnv) -> u64 {
         for id in self.consumers.ids() {
             context.cancelled(id);
         }
-        if let Some(dead) = &mut self.dead {
+        if let Some(dead) = &mut self.dead_letters {
             // No leader will deliver them now, so they need not wait for the log.
             let unlogged = std::mem::take(&mut dead.unlogged).into_iter();
             for (position, number, reason) in unlogged.filter(|(at, ..)| *at < self.next) {
-                dead.may_send(position..position + 1, number, reason);
+                dead.queue_for_sending(position..position + 1, number, reason);
             }
         }
         self.ready.len()
     }
 
     /// Sends the dead letters that a deleted queue still owes. False if some await their records.
-    pub(crate) fn send_last_letters(&mut self, context: &mut impl Context) -> bool {
-        self.send_within(LAST_WINDOW_BYTES, context)
+    pub(crate) fn flush_dead_letters(&mut self, context: &mut impl QueueEnv) -> bool {
+        self.send_within(FINAL_WINDOW_BYTES, context)
     }
 }

@@ -4,30 +4,30 @@
 //! Cost: a queue looks at its head only, unless it asks for exact expiry. Then it keeps 16 bytes
 //! for each ready message, which a new leader gathers by reading them bit by bit.
 
-use super::reading::{Miss, UNREADABLE_PAUSE_MS};
-use super::{Context, Queue, STEPS_MAX, Seen};
-use crate::calls::Age;
-use crate::cause::Cause;
-use crate::mark::{Mark, Reason, State, after};
+use super::reading::{LookupMiss, UNREADABLE_RETRY_MS};
+use super::{MessageInfo, Queue, QueueEnv, TICK_BUDGET};
+use crate::calls::UnackedAge;
+use crate::cause::ChangeCause;
+use crate::mark::{DeathReason, DeliveryPhase, DeliveryState, deadline_after};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::ops::Range;
-use warren_model::{ConsumerId, Rules, Terms, planted};
+use warren_model::{ConsumerId, ConsumerOptions, QueueSettings, planted};
 
 /// The deadline of a message that has none.
 const NEVER: u64 = u64::MAX;
 /// Deadlines of messages that have left, which are never worth clearing away.
 const STALE_MIN: u64 = 1024;
 /// Consumer timeouts are looked for this often at most: each look costs what consumers hold.
-const TIMEOUT_PAUSE_MS: u64 = 100;
+const TIMEOUT_SCAN_INTERVAL_MS: u64 = 100;
 /// The least time to live while a consumer needs its channel's leave for each message: it could
 /// take none at once, and a time to live of 0 would end them all.
-const ASKING_MS: u64 = 50;
+const PERMIT_TTL_MIN_MS: u64 = 50;
 
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
     /// Messages from this position on have no expiration of their own.
-    pub(super) own_to: u64,
+    pub(super) message_ttl_end: u64,
     /// For exact expiry: deadline and position of messages that are ready, or were.
     deadlines: BinaryHeap<Reverse<(u64, u64)>>,
     /// Runs of messages whose deadlines are not among those yet, the last one first.
@@ -36,11 +36,11 @@ pub(super) struct Expiry {
     pub(super) timeout_ms: Option<u64>,
 }
 
-fn timeout_ms(terms: &Terms, rules: &Rules) -> Option<u64> {
-    terms
+fn timeout_ms(options: &ConsumerOptions, settings: &QueueSettings) -> Option<u64> {
+    options
         .timeout_ms
-        .or(rules.consumer_timeout_ms)
-        .filter(|_| !terms.no_ack && !planted!(TimeoutsIgnored))
+        .or(settings.consumer_timeout_ms)
+        .filter(|_| !options.no_ack && !planted!(TimeoutsIgnored))
 }
 
 impl Expiry {
@@ -56,102 +56,112 @@ impl Expiry {
 
     /// A consumer has held a message since then.
     #[inline]
-    pub(super) fn watch_holding(&mut self, terms: &Terms, rules: &Rules, since_ms: u64) {
-        if let Some(timeout_ms) = timeout_ms(terms, rules) {
-            let at = after(since_ms, timeout_ms);
-            self.timeout_ms = Some(self.timeout_ms.map_or(at, |known| known.min(at)));
+    pub(super) fn schedule_consumer_timeout(
+        &mut self,
+        options: &ConsumerOptions,
+        settings: &QueueSettings,
+        since_ms: u64,
+    ) {
+        if let Some(timeout_ms) = timeout_ms(options, settings) {
+            let at = deadline_after(since_ms, timeout_ms);
+            self.timeout_ms = Some(self.timeout_ms.map_or(at, |scheduled| scheduled.min(at)));
         }
     }
 }
 
 impl Queue {
     /// Since when a message counts as waiting in the queue.
-    pub(super) fn waiting_since_ms(&self, seen: &Seen) -> u64 {
-        let arrived_ms = match (seen.arrived_ms, &self.replicated) {
+    pub(super) fn waiting_since_ms(&self, info: &MessageInfo) -> u64 {
+        let arrived_ms = match (info.arrived_ms, &self.replicated) {
             (0, Some(replicated)) => replicated.since_ms,
-            (arrived_ms, _) => after(arrived_ms, seen.head.delay_ms),
+            (arrived_ms, _) => deadline_after(arrived_ms, info.metadata.delay_ms),
         };
-        arrived_ms.max(self.unparked_ms(seen.position))
+        arrived_ms.max(self.unparked_ms(info.position))
     }
 
     /// When an operator returned a parked message; 0 for others.
     pub(super) fn unparked_ms(&self, position: u64) -> u64 {
-        let mark = self.marks.get(position);
-        mark.filter(|mark| mark.state == State::Ready)
-            .map_or(0, |mark| mark.at)
+        let state = self.states.get(position);
+        state
+            .filter(|state| state.phase == DeliveryPhase::Ready)
+            .map_or(0, |state| state.at)
     }
 
     /// When a message expires.
     #[inline]
-    pub(super) fn deadline_ms(&self, seen: &Seen) -> u64 {
-        let own = seen.head.ttl_ms.filter(|_| seen.arrived_ms > 0);
-        match own
+    pub(super) fn deadline_ms(&self, info: &MessageInfo) -> u64 {
+        let message_ttl = info.metadata.ttl_ms.filter(|_| info.arrived_ms > 0);
+        match message_ttl
             .unwrap_or(NEVER)
-            .min(self.rules.message_ttl_ms.unwrap_or(NEVER))
+            .min(self.settings.message_ttl_ms.unwrap_or(NEVER))
         {
             NEVER => NEVER,
-            ttl_ms if planted!(ExpiresEarly) => after(self.waiting_since_ms(seen), ttl_ms / 2),
-            ttl_ms if planted!(ExpiresLate) => after(self.waiting_since_ms(seen), ttl_ms * 2),
-            ttl_ms if ttl_ms < ASKING_MS && self.consumers.any_waits_for_leave() => {
-                after(self.waiting_since_ms(seen), ASKING_MS)
+            ttl_ms if planted!(ExpiresEarly) => {
+                deadline_after(self.waiting_since_ms(info), ttl_ms / 2)
             }
-            ttl_ms => after(self.waiting_since_ms(seen), ttl_ms),
+            ttl_ms if planted!(ExpiresLate) => {
+                deadline_after(self.waiting_since_ms(info), ttl_ms * 2)
+            }
+            ttl_ms if ttl_ms < PERMIT_TTL_MIN_MS && self.consumers.any_needs_permits() => {
+                deadline_after(self.waiting_since_ms(info), PERMIT_TTL_MIN_MS)
+            }
+            ttl_ms => deadline_after(self.waiting_since_ms(info), ttl_ms),
         }
     }
 
-    pub(super) fn may_have_own_deadlines(&self) -> bool {
-        self.expiry.own_to > 0 && self.ready.len() > 0
+    pub(super) fn may_have_message_ttls(&self) -> bool {
+        self.expiry.message_ttl_end > 0 && self.ready.len() > 0
     }
 
     /// A message has become ready.
     #[inline]
-    pub(super) fn watch_deadline(&mut self, seen: &Seen) {
-        if self.rules.exact_expiry
-            && let deadline_ms = self.deadline_ms(seen)
+    pub(super) fn track_deadline(&mut self, info: &MessageInfo) {
+        if self.settings.exact_expiry
+            && let deadline_ms = self.deadline_ms(info)
             && deadline_ms != NEVER
         {
             self.expiry
                 .deadlines
-                .push(Reverse((deadline_ms, seen.position)));
+                .push(Reverse((deadline_ms, info.position)));
         }
     }
 
     /// The same for one whose record may be on disk only.
-    pub(super) fn watch_deadline_of(&mut self, position: u64) {
-        if !self.rules.exact_expiry {
+    pub(super) fn track_deadline_at(&mut self, position: u64) {
+        if !self.settings.exact_expiry {
             return;
         }
-        match self.see_in_memory(position) {
-            Some(seen) => self.watch_deadline(&seen),
+        match self.lookup_in_memory(position) {
+            Some(info) => self.track_deadline(&info),
             None => self.expiry.unread.push(position..position + 1),
         }
     }
 
     /// The rules are new, and every deadline with them.
-    pub(super) fn reconsider_deadlines(&mut self) {
-        self.ready.forget_heads();
+    pub(super) fn reset_deadlines(&mut self) {
+        self.ready.clear_cached_heads();
         self.expiry = Expiry {
-            own_to: self.expiry.own_to,
+            message_ttl_end: self.expiry.message_ttl_end,
             timeout_ms: (self.unacked > 0).then_some(0),
             ..Expiry::default()
         };
-        if self.rules.exact_expiry {
+        if self.settings.exact_expiry {
             self.expiry.unread = self.ready.runs();
             self.expiry.unread.reverse();
         }
     }
 
     /// Lets messages die whose time is over. Returns when the next one's is.
-    pub(super) fn expire(&mut self, context: &mut impl Context) -> Option<u64> {
+    pub(super) fn expire(&mut self, context: &mut impl QueueEnv) -> Option<u64> {
         let mut next_ms = NEVER;
-        if self.rules.exact_expiry {
+        if self.settings.exact_expiry {
             next_ms = self.expire_anywhere(context);
         }
-        for line in 0..self.ready.lines.len() {
-            if let Some(deadline_ms) = self.expire_heads(line, context) {
+        for rank_index in 0..self.ready.ranks.len() {
+            if let Some(deadline_ms) = self.expire_heads(rank_index, context) {
                 next_ms = next_ms.min(deadline_ms);
                 // A classic queue has one head, that of the highest priority in use.
-                if !self.rules.quorum {
+                if !self.settings.quorum {
                     break;
                 }
             }
@@ -160,60 +170,60 @@ impl Queue {
     }
 
     /// Returns the deadline of the head that is left, if one is.
-    fn expire_heads(&mut self, line: usize, context: &mut impl Context) -> Option<u64> {
+    fn expire_heads(&mut self, rank_index: usize, context: &mut impl QueueEnv) -> Option<u64> {
         let now_ms = context.now_ms();
         loop {
-            let head = self.ready.lines[line].first()?;
-            if self.rules.message_ttl_ms.is_none() && head >= self.expiry.own_to {
+            let head = self.ready.ranks[rank_index].first()?;
+            if self.settings.message_ttl_ms.is_none() && head >= self.expiry.message_ttl_end {
                 return Some(NEVER);
             }
-            if let Some((known, deadline_ms)) = self.ready.lines[line].known_head
-                && known == head
+            if let Some((cached, deadline_ms)) = self.ready.ranks[rank_index].cached_head
+                && cached == head
                 && deadline_ms > now_ms
             {
                 return Some(deadline_ms);
             }
-            let seen = match self.see_in_line(head, context) {
-                Ok(seen) => seen,
-                Err(Miss::Lost) => return Some(now_ms + UNREADABLE_PAUSE_MS),
-                Err(Miss::Awaited) => {
+            let info = match self.lookup_in_order(head, context) {
+                Ok(info) => info,
+                Err(LookupMiss::Unavailable) => return Some(now_ms + UNREADABLE_RETRY_MS),
+                Err(LookupMiss::Awaited) => {
                     self.is_behind = true;
                     return Some(NEVER);
                 }
             };
-            let deadline_ms = self.deadline_ms(&seen);
-            if deadline_ms > now_ms || !self.step() {
-                self.ready.lines[line].known_head = Some((head, deadline_ms));
+            let deadline_ms = self.deadline_ms(&info);
+            if deadline_ms > now_ms || !self.spend_budget() {
+                self.ready.ranks[rank_index].cached_head = Some((head, deadline_ms));
                 return Some(deadline_ms);
             }
-            self.take_ready(&seen);
-            self.die(head, Reason::Expired, true);
+            self.take_ready(&info);
+            self.dead_letter(head, DeathReason::Expired, true);
         }
     }
 
     /// Returns the next deadline.
-    fn expire_anywhere(&mut self, context: &mut impl Context) -> u64 {
+    fn expire_anywhere(&mut self, context: &mut impl QueueEnv) -> u64 {
         let now_ms = context.now_ms();
         let has_more = self.read_deadlines(context);
         while let Some(&Reverse((deadline_ms, position))) = self.expiry.deadlines.peek()
             && deadline_ms <= now_ms
-            && self.step()
+            && self.spend_budget()
         {
-            let seen = self.see_ready(position, context);
-            if matches!(seen, Err(Miss::Awaited)) {
-                self.want_next(position, |queue, count| queue.expiry.expired(now_ms, count));
+            let info = self.lookup_ready(position, context);
+            if matches!(info, Err(LookupMiss::Awaited)) {
+                self.hint_next(position, |queue, count| queue.expiry.expired(now_ms, count));
                 self.is_behind = true;
                 return NEVER;
             }
             self.expiry.deadlines.pop();
-            match seen {
-                Ok(seen) if self.deadline_ms(&seen) <= now_ms => {
-                    self.take_ready(&seen);
-                    self.die(position, Reason::Expired, true);
+            match info {
+                Ok(info) if self.deadline_ms(&info) <= now_ms => {
+                    self.take_ready(&info);
+                    self.dead_letter(position, DeathReason::Expired, true);
                 }
                 // Its deadline has moved, as by a consumer that needs leave.
-                Ok(seen) => self.watch_deadline(&seen),
-                Err(Miss::Lost | Miss::Awaited) => {}
+                Ok(info) => self.track_deadline(&info),
+                Err(LookupMiss::Unavailable | LookupMiss::Awaited) => {}
             }
         }
         if self.expiry.deadlines.len() as u64 > 2 * self.ready.len() + STALE_MIN {
@@ -233,16 +243,16 @@ impl Queue {
 
     /// Gathers some more deadlines; true if it could go on at once. It takes none of the queue's
     /// steps, since gets would wait for those, and a delivery looks at its own deadline anyway.
-    fn read_deadlines(&mut self, context: &mut impl Context) -> bool {
-        for _ in 0..STEPS_MAX {
+    fn read_deadlines(&mut self, context: &mut impl QueueEnv) -> bool {
+        for _ in 0..TICK_BUDGET {
             let Some(position) = self.expiry.unread.last().map(|run| run.start) else {
                 return false;
             };
-            match self.see_ready(position, context) {
-                Ok(seen) => self.watch_deadline(&seen),
-                Err(Miss::Lost) => {}
-                Err(Miss::Awaited) => {
-                    self.want_next(position, |queue, count| {
+            match self.lookup_ready(position, context) {
+                Ok(info) => self.track_deadline(&info),
+                Err(LookupMiss::Unavailable) => {}
+                Err(LookupMiss::Awaited) => {
+                    self.hint_next(position, |queue, count| {
                         let unread = queue.expiry.unread.iter().rev();
                         unread.cloned().flatten().take(count).collect()
                     });
@@ -255,106 +265,112 @@ impl Queue {
     }
 
     /// Looks at a message if it is ready.
-    pub(super) fn see_ready(
+    pub(super) fn lookup_ready(
         &mut self,
         position: u64,
-        context: &mut impl Context,
-    ) -> Result<Seen, Miss> {
+        context: &mut impl QueueEnv,
+    ) -> Result<MessageInfo, LookupMiss> {
         if !self.ready.contains(position, self.due_ms(position)) {
-            return Err(Miss::Lost);
+            return Err(LookupMiss::Unavailable);
         }
-        self.see(position, context)
+        self.lookup(position, context)
     }
 
     /// A message that is in no other state waits until the time in its mark.
-    pub(super) fn delay(&mut self, position: u64, mark: Mark, body_bytes: u32) {
-        self.marks.insert(position, mark);
+    pub(super) fn delay(&mut self, position: u64, state: DeliveryState, body_bytes: u32) {
+        self.states.insert(position, state);
         self.delayed_bytes += u64::from(body_bytes);
-        self.delayed.insert((mark.at, position));
-        self.put_away(position);
+        self.delayed.insert((state.at, position));
+        self.evict_record(position);
     }
 
     /// A message, given by the end of its delay and its position, is delayed no longer.
-    pub(super) fn undelay(&mut self, key: (u64, u64), body_bytes: u32) {
+    pub(super) fn remove_delayed(&mut self, key: (u64, u64), body_bytes: u32) {
         self.delayed.remove(&key);
         let left = self.delayed_bytes.saturating_sub(body_bytes.into());
         self.delayed_bytes = if self.delayed.is_empty() { 0 } else { left };
     }
 
     /// Makes messages ready whose delay is over.
-    pub(super) fn end_delays(&mut self, context: &mut impl Context) {
+    pub(super) fn end_delays(&mut self, context: &mut impl QueueEnv) {
         let now_ms = context.now_ms();
         while let Some(&(due_ms, position)) = self.delayed.first()
             && due_ms <= now_ms
-            && self.step()
+            && self.spend_budget()
         {
-            let mark = self.marks.get(position).unwrap_or_default();
-            let seen = match self.see(position, context) {
-                Ok(seen) => seen,
-                Err(Miss::Lost) => {
+            let state = self.states.get(position).unwrap_or_default();
+            let info = match self.lookup(position, context) {
+                Ok(info) => info,
+                Err(LookupMiss::Unavailable) => {
                     self.delayed.pop_first();
-                    self.delay(position, mark.delayed(now_ms, UNREADABLE_PAUSE_MS), 0);
+                    self.delay(position, state.delayed(now_ms, UNREADABLE_RETRY_MS), 0);
                     continue;
                 }
-                Err(Miss::Awaited) => {
-                    self.want_next(position, |queue, count| {
+                Err(LookupMiss::Awaited) => {
+                    self.hint_next(position, |queue, count| {
                         let due = queue.delayed.range(..=(now_ms, u64::MAX)).take(count);
                         due.map(|(_, position)| *position).collect()
                     });
                     return self.is_behind = true;
                 }
             };
-            self.undelay((due_ms, position), seen.head.body_bytes);
+            self.remove_delayed((due_ms, position), info.metadata.body_bytes);
             // With a time to live of 0 this is its one chance, as its arrival is for others.
-            if self.deadline_ms(&seen) == due_ms
-                && mark.returns == 0
+            if self.deadline_ms(&info) == due_ms
+                && state.returns == 0
                 && self.ready.len() == 0
-                && self.delivers()
-                && let Some(index) = self.consumers.next_able()
+                && self.can_deliver()
+                && let Some(index) = self.consumers.next_receiver()
             {
-                self.deliver_taken(index, &seen, context);
+                self.deliver_detached(index, &info, context);
                 continue;
             }
-            let priority = self.priority(seen.head.priority);
-            self.line_up(position, priority, seen.head.body_bytes, mark);
-            self.watch_deadline(&seen);
+            let priority = self.priority(info.metadata.priority);
+            self.make_ready(position, priority, info.metadata.body_bytes, state);
+            self.track_deadline(&info);
         }
     }
 
     /// A consumer has held messages since before it was attached to this leader.
-    pub(crate) fn backdate(&mut self, id: ConsumerId, ages: &[Age], now_ms: u64) {
+    pub(crate) fn backdate(&mut self, id: ConsumerId, ages: &[UnackedAge], now_ms: u64) {
         let index = self.consumers.index_of(id);
         let Some(consumer) = index.and_then(|index| self.consumers.get_mut(index)) else {
             return;
         };
         for age in ages {
-            if let Some(mut holding) = consumer.holdings.remove(age.position) {
-                holding.since_ms = holding.since_ms.min(now_ms.saturating_sub(age.held_ms));
-                consumer.holdings.insert(holding);
-                self.expiry
-                    .watch_holding(&consumer.terms, &self.rules, holding.since_ms);
+            if let Some(mut unacked) = consumer.unacked.remove(age.position) {
+                unacked.since_ms = unacked.since_ms.min(now_ms.saturating_sub(age.unacked_ms));
+                consumer.unacked.insert(unacked);
+                self.expiry.schedule_consumer_timeout(
+                    &consumer.options,
+                    &self.settings,
+                    unacked.since_ms,
+                );
             }
         }
     }
 
     /// Cancels consumers that have held a message for too long, and takes such messages back.
-    pub(super) fn time_consumers_out(&mut self, context: &mut impl Context) {
+    pub(super) fn enforce_consumer_timeouts(&mut self, context: &mut impl QueueEnv) {
         let now_ms = context.now_ms();
         if self.expiry.timeout_ms.take_if(|at| *at <= now_ms).is_none() {
             return;
         }
         let mut late = Vec::new();
         for consumer in self.consumers.holders() {
-            let Some(timeout_ms) = timeout_ms(&consumer.terms, &self.rules) else {
+            let Some(timeout_ms) = timeout_ms(&consumer.options, &self.settings) else {
                 continue;
             };
             let mut positions = Vec::new();
-            for holding in consumer.holdings.iter() {
-                if after(holding.since_ms, timeout_ms) <= now_ms {
-                    positions.push(holding.position);
+            for unacked in consumer.unacked.iter() {
+                if deadline_after(unacked.since_ms, timeout_ms) <= now_ms {
+                    positions.push(unacked.position);
                 } else {
-                    self.expiry
-                        .watch_holding(&consumer.terms, &self.rules, holding.since_ms);
+                    self.expiry.schedule_consumer_timeout(
+                        &consumer.options,
+                        &self.settings,
+                        unacked.since_ms,
+                    );
                 }
             }
             if !positions.is_empty() {
@@ -362,17 +378,17 @@ impl Queue {
             }
         }
         self.expiry.timeout_ms =
-            (self.expiry.timeout_ms).map(|at| at.max(now_ms + TIMEOUT_PAUSE_MS));
+            (self.expiry.timeout_ms).map(|at| at.max(now_ms + TIMEOUT_SCAN_INTERVAL_MS));
         for (id, mut positions, timeout_ms) in late {
             positions.sort_unstable();
             self.consumers.cancel(id);
-            let holder = self.consumers.holder_at(id);
+            let holder = self.consumers.index_or_insert(id);
             for position in &positions {
-                if let Some(holding) = self.unhold(holder, *position) {
-                    self.put_back(&holding, Cause::TimedOut, context);
+                if let Some(unacked) = self.take_unacked(holder, *position) {
+                    self.requeue(&unacked, ChangeCause::TimedOut, context);
                 }
             }
-            self.consumers.relieved(holder);
+            self.consumers.refresh(holder);
             context.timed_out(id, positions, timeout_ms);
         }
     }

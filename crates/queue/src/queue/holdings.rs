@@ -3,7 +3,7 @@
 //! Cost: O(1) for messages that are delivered and settled in the order of their positions,
 //! O(log n) for any other.
 
-use super::reading::Accuracy;
+use super::reading::SizeAccuracy;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Settled messages in the middle that are never worth clearing away.
@@ -11,67 +11,67 @@ const GAPS_MIN: usize = 1024;
 
 /// A message that a consumer holds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Holding {
+pub(super) struct UnackedMessage {
     pub(super) position: u64,
     pub(super) since_ms: u64,
     pub(super) body_bytes: u32,
     /// Of the bytes.
-    pub(super) accuracy: Accuracy,
+    pub(super) accuracy: SizeAccuracy,
     pub(super) priority: i16,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Holdings {
+pub(super) struct UnackedSet {
     /// Messages that came behind all before them, and whether each is still held. The first one is.
-    ordered: VecDeque<(Holding, bool)>,
+    ordered: VecDeque<(UnackedMessage, bool)>,
     gaps: usize,
-    others: BTreeMap<u64, Holding>,
+    out_of_order: BTreeMap<u64, UnackedMessage>,
 }
 
-impl Holdings {
+impl UnackedSet {
     #[inline]
     pub(super) fn len(&self) -> u32 {
-        (self.ordered.len() - self.gaps + self.others.len()) as u32
+        (self.ordered.len() - self.gaps + self.out_of_order.len()) as u32
     }
 
     #[inline]
-    pub(super) fn insert(&mut self, holding: Holding) {
+    pub(super) fn insert(&mut self, message: UnackedMessage) {
         let last = self.ordered.back();
-        if last.is_none_or(|(last, _)| last.position < holding.position) {
-            self.ordered.push_back((holding, true));
+        if last.is_none_or(|(last, _)| last.position < message.position) {
+            self.ordered.push_back((message, true));
         } else {
-            self.others.insert(holding.position, holding);
+            self.out_of_order.insert(message.position, message);
         }
     }
 
     #[inline]
-    pub(super) fn remove(&mut self, position: u64) -> Option<Holding> {
+    pub(super) fn remove(&mut self, position: u64) -> Option<UnackedMessage> {
         let at = match self.ordered.front() {
             Some((first, _)) if first.position == position => Ok(0),
             Some(_) | None => (self.ordered).binary_search_by_key(&position, |(h, _)| h.position),
         };
-        let Some((holding, is_held @ true)) = at.ok().and_then(|at| self.ordered.get_mut(at))
+        let Some((message, is_unacked @ true)) = at.ok().and_then(|at| self.ordered.get_mut(at))
         else {
-            return self.others.remove(&position);
+            return self.out_of_order.remove(&position);
         };
-        let holding = *holding;
-        *is_held = false;
+        let message = *message;
+        *is_unacked = false;
         self.gaps += 1;
         self.trim();
-        Some(holding)
+        Some(message)
     }
 
     #[inline]
     fn trim(&mut self) {
         while self
             .ordered
-            .pop_front_if(|(_, is_held)| !*is_held)
+            .pop_front_if(|(_, is_unacked)| !*is_unacked)
             .is_some()
         {
             self.gaps -= 1;
         }
         if self.gaps > GAPS_MIN && self.gaps * 2 > self.ordered.len() {
-            self.ordered.retain(|(_, is_held)| *is_held);
+            self.ordered.retain(|(_, is_unacked)| *is_unacked);
             self.gaps = 0;
         }
         // A burst must not pin its peak for ever.
@@ -81,10 +81,10 @@ impl Holdings {
     }
 
     /// All of them, in no order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = Holding> {
-        let ordered = self.ordered.iter().filter(|(_, is_held)| *is_held);
+    pub(super) fn iter(&self) -> impl Iterator<Item = UnackedMessage> {
+        let ordered = self.ordered.iter().filter(|(_, is_unacked)| *is_unacked);
         ordered
-            .map(|(holding, _)| *holding)
-            .chain(self.others.values().copied())
+            .map(|(message, _)| *message)
+            .chain(self.out_of_order.values().copied())
     }
 }

@@ -1,41 +1,41 @@
 //! Operators' actions on a queue: look into it, pause it, purge it, and deal with parked messages.
 
-use super::reading::{Accuracy, Miss};
-use super::ready::Ready;
-use super::{Change, Context, Queue, Seen};
-use crate::calls::{Cursor, Found, Shelf};
-use crate::cause::Cause;
-use crate::mark::{Mark, State};
-use crate::numbers::Details;
+use super::reading::{LookupMiss, SizeAccuracy};
+use super::ready::ReadyMessages;
+use super::{MessageInfo, Queue, QueueChange, QueueEnv};
+use crate::calls::{BrowseCursor, BrowsedMessage, MessageSet};
+use crate::cause::ChangeCause;
+use crate::mark::{DeliveryPhase, DeliveryState};
+use crate::numbers::QueueGauges;
 
 /// Record bytes that one look returns at most, beside its last message.
-const LOOK_BYTES: usize = 1 << 20;
+const BROWSE_BYTES_MAX: usize = 1 << 20;
 /// Messages that it returns at most.
-const LOOK_MAX: u32 = 2048;
+const BROWSE_MESSAGES_MAX: u32 = 2048;
 
 impl Queue {
     /// Numbers for operators. `arrived_ms`: a message's arrival, where that is known without its
     /// record.
-    pub(crate) fn details(
+    pub(crate) fn gauges(
         &mut self,
         arrived_ms: impl Fn(u64) -> Option<u64>,
-        context: &mut impl Context,
-    ) -> Details {
+        context: &mut impl QueueEnv,
+    ) -> QueueGauges {
         let mut oldest_ms = context.now_ms();
-        for line in 0..self.ready.lines.len() {
-            for (due_ms, position) in self.ready.lines[line].oldest().into_iter().flatten() {
+        for rank_index in 0..self.ready.ranks.len() {
+            for (due_ms, position) in self.ready.ranks[rank_index].oldest().into_iter().flatten() {
                 let known = (due_ms < u64::MAX)
                     .then_some(due_ms)
                     .or_else(|| arrived_ms(position));
-                let read = || self.oldest_since_ms(line, position, context);
+                let read = || self.oldest_since_ms(rank_index, position, context);
                 oldest_ms = oldest_ms.min(known.or_else(read).unwrap_or(u64::MAX));
             }
         }
-        Details {
+        QueueGauges {
             delayed: self.delayed.len() as u64,
-            dying: self.dying(),
+            dead_lettering: self.dead_lettering(),
             parked: self
-                .dead
+                .dead_letters
                 .as_ref()
                 .map_or(0, |dead| dead.parked.len() as u64),
             ready_bytes: self.ready.bytes,
@@ -44,7 +44,7 @@ impl Queue {
             oldest_age_ms: context.now_ms() - oldest_ms,
             active_ms: 0,
             paused: self.paused,
-            has_capacity: self.consumers.next_able().is_some(),
+            has_capacity: self.consumers.next_receiver().is_some(),
         }
     }
 
@@ -52,39 +52,39 @@ impl Queue {
     /// there, the first of its neighbours stands for it.
     fn oldest_since_ms(
         &mut self,
-        line: usize,
+        rank_index: usize,
         position: u64,
-        context: &mut impl Context,
+        context: &mut impl QueueEnv,
     ) -> Option<u64> {
-        let since_ms = match self.ready.lines[line].known_oldest {
+        let since_ms = match self.ready.ranks[rank_index].cached_oldest {
             Some((known, since_ms)) if known == position => since_ms,
-            _ => match self.see(position, context) {
-                Ok(seen) => self.note_age(line, &seen),
-                Err(_) => self.waiting_since_ms(&self.seen_in_index(position, context)?),
+            _ => match self.lookup(position, context) {
+                Ok(info) => self.cache_age(rank_index, &info),
+                Err(_) => self.waiting_since_ms(&self.lookup_in_index(position, context)?),
             },
         };
         Some(since_ms.max(self.unparked_ms(position)))
     }
 
     /// Remembers the age of each line's oldest message, if its record is in memory now.
-    pub(super) fn note_oldest(&mut self) {
-        for line in 0..self.ready.lines.len() {
-            if let [_, Some((_, position))] = self.ready.lines[line].oldest()
-                && let Some(seen) = self.see_in_memory(position)
+    pub(super) fn cache_oldest(&mut self) {
+        for rank_index in 0..self.ready.ranks.len() {
+            if let [_, Some((_, position))] = self.ready.ranks[rank_index].oldest()
+                && let Some(info) = self.lookup_in_memory(position)
             {
-                self.note_age(line, &seen);
+                self.cache_age(rank_index, &info);
             }
         }
     }
 
-    fn note_age(&mut self, line: usize, seen: &Seen) -> u64 {
-        let since_ms = self.waiting_since_ms(seen);
-        self.ready.lines[line].known_oldest = Some((seen.position, since_ms));
+    fn cache_age(&mut self, rank_index: usize, info: &MessageInfo) -> u64 {
+        let since_ms = self.waiting_since_ms(info);
+        self.ready.ranks[rank_index].cached_oldest = Some((info.position, since_ms));
         since_ms
     }
 
     pub(crate) fn has_parked(&self) -> bool {
-        (self.dead.as_ref()).is_some_and(|dead| !dead.parked.is_empty())
+        (self.dead_letters.as_ref()).is_some_and(|dead| !dead.parked.is_empty())
     }
 
     /// Whether it has no message that is ready, delayed or parked.
@@ -95,149 +95,155 @@ impl Queue {
     /// Deliveries wait from now on, or go on.
     pub(crate) fn set_paused(&mut self, paused: bool) {
         self.paused = paused;
-        self.log(Change::Paused(paused));
+        self.log(QueueChange::Paused(paused));
     }
 
     /// Drops all ready and delayed messages and says how many there were.
     pub(crate) fn purge(&mut self) -> u64 {
-        let (ready, delayed): (Ready, _) = (
+        let (ready, delayed): (ReadyMessages, _) = (
             std::mem::take(&mut self.ready),
             std::mem::take(&mut self.delayed),
         );
         self.delayed_bytes = 0;
         for run in ready.runs() {
             self.records.release_run(run.clone());
-            self.marks.remove(run.clone());
-            self.log(Change::Removed(run, Cause::Purged));
+            self.states.remove(run.clone());
+            self.log(QueueChange::Removed(run, ChangeCause::Purged));
         }
         let mut delayed: Vec<u64> = delayed.into_iter().map(|(_, position)| position).collect();
         delayed.sort_unstable();
         for position in &delayed {
-            self.remove(*position, Cause::Purged);
+            self.remove(*position, ChangeCause::Purged);
         }
         ready.len() + delayed.len() as u64
     }
 
     /// Copies of the messages on a shelf behind a cursor and before a position, in their order.
     /// None if the first one's record is awaited.
-    pub(crate) fn look(
+    pub(crate) fn browse(
         &mut self,
-        shelf: Shelf,
-        (behind, before): (Option<Cursor>, u64),
+        set: MessageSet,
+        (after, before): (Option<BrowseCursor>, u64),
         count: u32,
-        context: &mut impl Context,
-    ) -> Option<Vec<Found>> {
-        let count = count.min(LOOK_MAX) as usize;
-        let cursors: Vec<Cursor> = match shelf {
-            Shelf::Ready => self.ready.behind(behind, before).take(count).collect(),
-            Shelf::Parked => {
-                let from = behind.map_or(0, |cursor| cursor.position.saturating_add(1));
+        context: &mut impl QueueEnv,
+    ) -> Option<Vec<BrowsedMessage>> {
+        let count = count.min(BROWSE_MESSAGES_MAX) as usize;
+        let cursors: Vec<BrowseCursor> = match set {
+            MessageSet::Ready => self.ready.iter_after(after, before).take(count).collect(),
+            MessageSet::Parked => {
+                let from = after.map_or(0, |cursor| cursor.position.saturating_add(1));
                 let parked = self
-                    .dead
+                    .dead_letters
                     .iter()
                     .flat_map(|dead| dead.parked.range(from.min(before)..before));
-                let cursor = |(&position, _)| Cursor {
+                let cursor = |(&position, _)| BrowseCursor {
                     position,
-                    ..Cursor::default()
+                    ..BrowseCursor::default()
                 };
                 parked.map(cursor).take(count).collect()
             }
         };
-        let (mut all, mut bytes) = (Vec::new(), 0);
+        let (mut messages, mut bytes) = (Vec::new(), 0);
         for (n, &cursor) in cursors.iter().enumerate() {
-            let seen = self.see(cursor.position, context);
-            if matches!(seen, Err(Miss::Awaited)) {
+            let info = self.lookup(cursor.position, context);
+            if matches!(info, Err(LookupMiss::Awaited)) {
                 let next = cursors[n..].iter().map(|cursor| cursor.position);
-                self.want_next(cursor.position, |_, count| next.take(count).collect());
-                return (n > 0).then_some(all);
+                self.hint_next(cursor.position, |_, count| next.take(count).collect());
+                return (n > 0).then_some(messages);
             }
-            let Some(found) = (seen.ok()).and_then(|seen| self.found(cursor, &seen, context))
+            let Some(message) =
+                (info.ok()).and_then(|info| self.copy_message(cursor, &info, context))
             else {
                 break;
             };
-            bytes += found.record.len();
-            all.push(found);
-            if bytes >= LOOK_BYTES {
+            bytes += message.record.len();
+            messages.push(message);
+            if bytes >= BROWSE_BYTES_MAX {
                 break;
             }
         }
-        Some(all)
+        Some(messages)
     }
 
-    fn found(&mut self, cursor: Cursor, seen: &Seen, context: &impl Context) -> Option<Found> {
+    fn copy_message(
+        &mut self,
+        cursor: BrowseCursor,
+        info: &MessageInfo,
+        context: &impl QueueEnv,
+    ) -> Option<BrowsedMessage> {
         let parked = self
-            .dead
+            .dead_letters
             .as_ref()
-            .and_then(|dead| dead.parked.get(&seen.position));
-        let since_ms = parked.map_or_else(|| self.waiting_since_ms(seen), |parked| parked.since_ms);
-        Some(Found {
+            .and_then(|dead| dead.parked.get(&info.position));
+        let since_ms = parked.map_or_else(|| self.waiting_since_ms(info), |parked| parked.since_ms);
+        Some(BrowsedMessage {
             cursor,
-            redelivered: self.is_redelivery(seen.position),
+            redelivered: self.is_redelivery(info.position),
             age_ms: context.now_ms().saturating_sub(since_ms),
             reason: parked.map(|parked| parked.reason),
-            record: self.records.get(seen.position)?.bytes().to_vec(),
+            record: self.records.get(info.position)?.bytes().to_vec(),
         })
     }
 
     /// Removes those of these messages that are on the shelf, and says how many that were.
     pub(crate) fn remove_from(
         &mut self,
-        shelf: Shelf,
+        set: MessageSet,
         positions: &[u64],
-        context: &mut impl Context,
+        context: &mut impl QueueEnv,
     ) -> u64 {
         let mut removed = 0;
         for &position in positions {
-            let was_there = match shelf {
-                Shelf::Ready => self.take_if_ready(position, context),
-                Shelf::Parked => self.dead().unpark(position),
+            let was_present = match set {
+                MessageSet::Ready => self.take_if_ready(position, context),
+                MessageSet::Parked => self.dead_letter_state().unpark(position),
             };
-            if was_there {
-                self.remove(position, Cause::ByOperator);
+            if was_present {
+                self.remove(position, ChangeCause::ByOperator);
                 removed += 1;
             }
         }
         removed
     }
 
-    fn take_if_ready(&mut self, position: u64, context: &mut impl Context) -> bool {
+    fn take_if_ready(&mut self, position: u64, context: &mut impl QueueEnv) -> bool {
         if !self.ready.contains(position, self.due_ms(position)) {
             return false;
         }
-        let Some((seen, accuracy)) = self.estimate(position, context) else {
+        let Some((info, accuracy)) = self.estimate(position, context) else {
             return false;
         };
-        if accuracy == Accuracy::Estimated {
-            self.doubt_bytes();
+        if accuracy == SizeAccuracy::Estimated {
+            self.schedule_recount();
         }
-        self.take_ready(&seen)
+        self.take_ready(&info)
     }
 
     /// Makes those of these messages that are parked ready again, with their time to live and
     /// their delivery limit anew. Says how many that were.
-    pub(crate) fn unpark(&mut self, positions: &[u64], context: &mut impl Context) -> u64 {
-        let returned = Mark {
+    pub(crate) fn unpark(&mut self, positions: &[u64], context: &mut impl QueueEnv) -> u64 {
+        let returned = DeliveryState {
             returns: 1,
-            ..Mark::default()
+            ..DeliveryState::default()
         };
-        let mark = returned.standing(State::Ready, context.now_ms());
+        let state = returned.with_phase(DeliveryPhase::Ready, context.now_ms());
         let mut count = 0;
         for &position in positions {
-            if self.dead().parked.contains_key(&position)
-                && let Some((seen, accuracy)) = self.estimate(position, context)
+            if self.dead_letter_state().parked.contains_key(&position)
+                && let Some((info, accuracy)) = self.estimate(position, context)
             {
-                self.dead().unpark(position);
-                self.log_mark(position, mark, Cause::Unparked);
-                let priority = self.priority(seen.head.priority);
-                self.line_up(position, priority, seen.head.body_bytes, mark);
-                self.watch_deadline_of(position);
-                if accuracy == Accuracy::Estimated {
-                    self.doubt_bytes_of(position, seen.head.body_bytes);
+                self.dead_letter_state().unpark(position);
+                self.log_state(position, state, ChangeCause::Unparked);
+                let priority = self.priority(info.metadata.priority);
+                self.make_ready(position, priority, info.metadata.body_bytes, state);
+                self.track_deadline_at(position);
+                if accuracy == SizeAccuracy::Estimated {
+                    self.schedule_recount_of(position, info.metadata.body_bytes);
                 }
                 count += 1;
             }
         }
-        self.ready.forget_heads();
+        self.ready.clear_cached_heads();
         count
     }
 }

@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 /// Record bytes that a stream reads at once.
-const BYTES: Range<usize> = 16 << 10..1 << 20;
+const READ_BYTES: Range<usize> = 16 << 10..1 << 20;
 const STREAMS_MAX: usize = 4;
 /// Positions that a stream may skip: those that are gone, or have another priority.
 const GAP_MAX: u64 = 64;
@@ -24,12 +24,12 @@ impl ReadAhead {
     pub(super) fn bytes_at(&self, position: u64) -> usize {
         let stream = self.continued_by(position);
         stream.map_or(0, |at| {
-            (2 * self.streams[at].1).clamp(BYTES.start, BYTES.end)
+            (2 * self.streams[at].1).clamp(READ_BYTES.start, READ_BYTES.end)
         })
     }
 
     /// A read of so many bytes has brought the records of these positions.
-    pub(super) fn note(&mut self, positions: Range<u64>, bytes: usize) {
+    pub(super) fn record_read(&mut self, positions: Range<u64>, bytes: usize) {
         let oldest = (self.streams.len() == STREAMS_MAX).then_some(0);
         if let Some(at) = self.continued_by(positions.start).or(oldest) {
             self.streams.remove(at);
@@ -55,11 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_grow_side_by_side_and_a_jump_reads_one_record() {
+    fn streams_grow_independently_and_jump_reads_one_record() {
         let mut ahead = ReadAhead::default();
         let kib = [1, 900, 2, 901, 500, 10, 902, 9].map(|position| {
             let bytes = ahead.bytes_at(position);
-            ahead.note(position..position + 1, bytes);
+            ahead.record_read(position..position + 1, bytes);
             bytes >> 10
         });
         assert_eq!(kib, [0, 0, 16, 16, 0, 32, 32, 0]);

@@ -3,29 +3,29 @@
 //! A higher rank comes first. Within a rank, messages whose delay is over come first, by its end;
 //! then all others by position.
 
-use super::runs::Runs;
-use crate::calls::Cursor;
+use super::runs::PositionSet;
+use crate::calls::BrowseCursor;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// A priority, or [`RETURNED`].
+/// A priority, or [`REQUEUED_RANK`].
 pub(super) type Rank = i16;
 /// The rank above all priorities, of messages that came back to a quorum queue.
-pub(super) const RETURNED: Rank = 256;
+pub(super) const REQUEUED_RANK: Rank = 256;
 
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(super) struct RankQueue {
     pub(super) rank: Rank,
     /// End of the delay, and position.
     due: BTreeSet<(u64, u64)>,
-    runs: Runs,
+    runs: PositionSet,
     /// Position and deadline of the head that was last looked at, which need not be read again.
-    pub(super) known_head: Option<(u64, u64)>,
+    pub(super) cached_head: Option<(u64, u64)>,
     /// Position of the message whose age was last asked for, and since when it waits.
-    pub(super) known_oldest: Option<(u64, u64)>,
+    pub(super) cached_oldest: Option<(u64, u64)>,
 }
 
-impl Line {
+impl RankQueue {
     #[inline]
     pub(super) fn first(&self) -> Option<u64> {
         let due = self.due.first().map(|(_, position)| *position);
@@ -47,16 +47,16 @@ impl Line {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Ready {
+pub(super) struct ReadyMessages {
     /// One for each rank that was ever used, the highest first.
-    pub(super) lines: Vec<Line>,
+    pub(super) ranks: Vec<RankQueue>,
     len: u64,
     /// Body bytes. Of messages that an earlier leader took in, they are an estimate, unless the
     /// queue limits them.
     pub(super) bytes: u64,
 }
 
-impl Ready {
+impl ReadyMessages {
     #[inline]
     pub(super) fn len(&self) -> u64 {
         self.len
@@ -64,46 +64,46 @@ impl Ready {
 
     #[inline]
     pub(super) fn first(&self) -> Option<u64> {
-        self.lines.iter().find_map(Line::first)
+        self.ranks.iter().find_map(RankQueue::first)
     }
 
     #[inline]
-    fn line(&mut self, rank: Rank) -> &mut Line {
-        let at = self.lines.partition_point(|line| line.rank > rank);
-        if self.lines.get(at).is_none_or(|line| line.rank != rank) {
+    fn rank_mut(&mut self, rank: Rank) -> &mut RankQueue {
+        let at = self.ranks.partition_point(|queue| queue.rank > rank);
+        if self.ranks.get(at).is_none_or(|queue| queue.rank != rank) {
             // Most queues never have a second one.
-            self.lines.reserve_exact(1);
-            self.lines.insert(
+            self.ranks.reserve_exact(1);
+            self.ranks.insert(
                 at,
-                Line {
+                RankQueue {
                     rank,
-                    ..Line::default()
+                    ..RankQueue::default()
                 },
             );
         }
-        &mut self.lines[at]
+        &mut self.ranks[at]
     }
 
     #[inline]
     pub(super) fn insert(&mut self, rank: Rank, run: Range<u64>, bytes: u64) {
         self.len += run.end - run.start;
         self.bytes += bytes;
-        self.line(rank).runs.insert(run);
+        self.rank_mut(rank).runs.insert(run);
     }
 
     /// Adds a message whose delay ended at `due_ms`.
     pub(super) fn insert_due(&mut self, rank: Rank, due_ms: u64, position: u64, bytes: u64) {
         self.len += 1;
         self.bytes += bytes;
-        self.line(rank).due.insert((due_ms, position));
+        self.rank_mut(rank).due.insert((due_ms, position));
     }
 
     /// False if the message was not there. `due_ms`: the end of its delay, if it had one.
     #[inline]
     pub(super) fn remove(&mut self, position: u64, due_ms: Option<u64>, bytes: u32) -> bool {
-        let found = self.lines.iter_mut().any(|line| match due_ms {
-            Some(due_ms) => line.due.remove(&(due_ms, position)),
-            None => line.runs.remove(position),
+        let found = self.ranks.iter_mut().any(|queue| match due_ms {
+            Some(due_ms) => queue.due.remove(&(due_ms, position)),
+            None => queue.runs.remove(position),
         });
         if found {
             self.len -= 1;
@@ -127,24 +127,25 @@ impl Ready {
 
     pub(super) fn contains(&self, position: u64, due_ms: Option<u64>) -> bool {
         let key = (due_ms.unwrap_or(u64::MAX), position);
-        (self.lines.iter()).any(|line| line.starting_at(key).next() == Some(key))
+        (self.ranks.iter()).any(|queue| queue.starting_at(key).next() == Some(key))
     }
 
     /// The messages behind a cursor and before a position, in the order of their delivery.
-    pub(super) fn behind(
+    pub(super) fn iter_after(
         &self,
-        cursor: Option<Cursor>,
+        cursor: Option<BrowseCursor>,
         before: u64,
-    ) -> impl Iterator<Item = Cursor> {
-        let lines = self.lines.iter();
-        let lines = lines.filter(move |line| cursor.is_none_or(|c| line.rank <= c.rank));
-        lines.flat_map(move |line| {
-            let (rank, within) = (line.rank, cursor.filter(|c| c.rank == line.rank));
+    ) -> impl Iterator<Item = BrowseCursor> {
+        let ranks = self.ranks.iter();
+        let ranks = ranks.filter(move |queue| cursor.is_none_or(|c| queue.rank <= c.rank));
+        ranks.flat_map(move |queue| {
+            let (rank, within) = (queue.rank, cursor.filter(|c| c.rank == queue.rank));
             let from = within.map_or((0, 0), |c| (c.due_ms, c.position.saturating_add(1)));
-            line.starting_at(from)
+            queue
+                .starting_at(from)
                 .take_while(move |key| *key < (u64::MAX, before))
                 .filter(move |(_, position)| *position < before)
-                .map(move |(due_ms, position)| Cursor {
+                .map(move |(due_ms, position)| BrowseCursor {
                     rank,
                     due_ms,
                     position,
@@ -155,9 +156,14 @@ impl Ready {
     /// All positions as runs, in their order.
     pub(super) fn runs(&self) -> Vec<Range<u64>> {
         let mut runs = Vec::new();
-        for line in &self.lines {
-            runs.extend(line.due.iter().map(|(_, position)| *position..position + 1));
-            runs.extend(line.runs.starting_at(0));
+        for queue in &self.ranks {
+            runs.extend(
+                queue
+                    .due
+                    .iter()
+                    .map(|(_, position)| *position..position + 1),
+            );
+            runs.extend(queue.runs.starting_at(0));
         }
         runs.sort_by_key(|run| run.start);
         runs.dedup_by(|next, run| {
@@ -171,9 +177,9 @@ impl Ready {
     }
 
     /// Deadlines have changed.
-    pub(super) fn forget_heads(&mut self) {
-        for line in &mut self.lines {
-            line.known_head = None;
+    pub(super) fn clear_cached_heads(&mut self) {
+        for queue in &mut self.ranks {
+            queue.cached_head = None;
         }
     }
 }

@@ -17,7 +17,7 @@ const WASTE_FACTOR: usize = 4;
 const COPY_MIN: usize = 8 * 1024;
 /// Positions in a chunk: a message that stays pins no more slots than these.
 const CHUNK_MAX: usize = 4096;
-/// See [`Records::is_fragmented`].
+/// See [`RecordBuffer::is_fragmented`].
 const CHUNKS_MAX: usize = 16_384;
 /// Empty chunks in the middle that are never worth clearing away.
 const EMPTY_MIN: usize = 64;
@@ -86,7 +86,7 @@ impl Chunk {
     }
 
     #[inline]
-    fn lies_in(&self, block: &Bytes) -> bool {
+    fn is_in_block(&self, block: &Bytes) -> bool {
         self.block.as_ptr() == block.as_ptr() && self.block.len() == block.len()
     }
 
@@ -102,7 +102,7 @@ impl Chunk {
 
 /// Records by position.
 #[derive(Debug, Default)]
-pub(crate) struct Records {
+pub(crate) struct RecordBuffer {
     chunks: VecDeque<Chunk>,
     /// Chunks without a record; they have no slots either.
     empty: usize,
@@ -111,7 +111,7 @@ pub(crate) struct Records {
     hint: usize,
 }
 
-impl Records {
+impl RecordBuffer {
     /// Bytes of all records.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
@@ -147,7 +147,7 @@ impl Records {
         self.bytes += u64::from(record.len);
         if let Some(last) = self.chunks.back_mut()
             && last.filled > 0
-            && last.lies_in(record.block)
+            && last.is_in_block(record.block)
             && position - last.first < CHUNK_MAX as u64
         {
             while last.end() < position {
@@ -166,11 +166,15 @@ impl Records {
     }
 
     /// All records of `block` are in: lets go of it if they are a small part of it.
-    pub(crate) fn seal(&mut self, block: &Bytes) {
+    pub(crate) fn finish_block(&mut self, block: &Bytes) {
         if block.len() < COPY_MIN {
             return;
         }
-        let newest = self.chunks.iter().rev().take_while(|c| c.lies_in(block));
+        let newest = self
+            .chunks
+            .iter()
+            .rev()
+            .take_while(|c| c.is_in_block(block));
         let (count, kept) = newest.fold((0, 0), |(count, kept), c| (count + 1, kept + c.bytes()));
         if kept * WASTE_FACTOR < block.len() {
             let newest = self.chunks.iter_mut().rev().take(count);
@@ -205,7 +209,7 @@ impl Records {
 
     /// The records behind this one are wanted next. Called for each, it preloads them in groups.
     #[inline]
-    pub(super) fn preload_behind(&mut self, position: u64) {
+    pub(super) fn preload_after(&mut self, position: u64) {
         if position.is_multiple_of(PRELOADED as u64)
             && let Some(at) = self.find(position)
         {

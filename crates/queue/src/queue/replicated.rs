@@ -1,17 +1,17 @@
 //! The part of a queue that only a replicated one has: it is built from its index, and gathers the
 //! changes that the log is to have.
 
-use super::reading::{HOT_BYTES, Reading};
-use super::{Change, Context, Queue, Service};
-use crate::cause::Cause;
-use crate::index::{Extent, Index};
-use crate::mark::{Mark, State};
+use super::reading::{CACHE_BYTES, ReadState};
+use super::{Queue, QueueChange, QueueEnv, ServiceMode};
+use crate::cause::ChangeCause;
+use crate::index::{Extent, QueueIndex};
+use crate::mark::{DeliveryPhase, DeliveryState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use warren_model::{Rules, planted};
+use warren_model::{QueueSettings, planted};
 
 #[derive(Debug, Default)]
-pub(super) struct Replicated {
+pub(super) struct ReplicatedState {
     /// Messages before this position may have been delivered by an earlier leader.
     pub(super) inherited: u64,
     /// Messages from this position on were not delivered by this leader.
@@ -19,47 +19,49 @@ pub(super) struct Replicated {
     /// Stands for the arrival of messages that came before level 3.
     pub(super) since_ms: u64,
     /// Messages that are on their way through the log, and their body bytes where those count.
-    pub(super) promised: u64,
-    pub(super) promised_bytes: u64,
+    pub(super) in_flight: u64,
+    pub(super) in_flight_bytes: u64,
     /// So many of them have a delay, where that counts.
-    pub(super) promised_delayed: u64,
+    pub(super) in_flight_delayed: u64,
     /// The positions of those among them that die as they arrive.
-    pub(super) doomed: BTreeSet<u64>,
-    changes: Vec<Change>,
+    pub(super) rejected: BTreeSet<u64>,
+    changes: Vec<QueueChange>,
     /// From its first read on.
-    pub(super) reading: Option<Box<Reading>>,
+    pub(super) reading: Option<Box<ReadState>>,
 }
 
 impl Queue {
     /// A replicated queue as its index has it. Messages that consumers hold count as ready until
     /// those come back and say so.
     pub(crate) fn restore(
-        rules: Arc<Rules>,
-        index: &Index,
+        settings: Arc<QueueSettings>,
+        index: &QueueIndex,
         inherited: u64,
-        context: &impl Context,
+        context: &impl QueueEnv,
     ) -> Self {
-        let replicated = Replicated {
+        let replicated = ReplicatedState {
             inherited,
             since_ms: context.now_ms(),
-            ..Replicated::default()
+            ..ReplicatedState::default()
         };
         let mut queue = Self {
-            service: Service::Suspended,
+            mode: ServiceMode::Suspended,
             paused: index.is_paused() && !planted!(PauseForgotten),
             next: index.next(),
-            tended_to: index.next(),
+            next_at_last_tick: index.next(),
             replicated: Some(replicated),
-            ..Self::new(rules)
+            ..Self::new(settings)
         };
         queue.consumers.active = index.active();
-        queue.expiry.own_to = index.expiring_to();
-        let mut marks = index.marks().iter().map(|(at, _)| at).peekable();
+        queue.expiry.message_ttl_end = index.expiring_to();
+        let mut state_positions = index.states().iter().map(|(at, _)| at).peekable();
         for extent in index.extents_from(0) {
-            extent.each_run(|mut run, property| {
+            extent.for_each_run(|mut run, property| {
                 let rank = queue.priority(property.filter(|_| !planted!(PrioritiesForgotten)));
                 while !run.is_empty() {
-                    let until = marks.next_if(|marked| *marked < run.end).unwrap_or(run.end);
+                    let until = state_positions
+                        .next_if(|position_with_state| *position_with_state < run.end)
+                        .unwrap_or(run.end);
                     if run.start < until {
                         let bytes = extent.body_bytes_of(until - run.start);
                         queue.ready.insert(rank, run.start..until, bytes);
@@ -70,51 +72,58 @@ impl Queue {
         }
         // Sorted at once they take less time, and fill the tree's nodes.
         let mut delayed = Vec::new();
-        queue.marks = index.marks().clone();
+        queue.states = index.states().clone();
         let mut extents = index.extents_from(0).peekable();
-        for (position, mark) in index.marks().iter() {
+        for (position, state) in index.states().iter() {
             while extents.next_if(|extent| extent.end() <= position).is_some() {}
             // Only messages that are there have marks.
             if let Some(extent) = extents.peek().filter(|extent| extent.first <= position) {
                 let n = (position - extent.first) as u32;
-                queue.restore_marked((extent, n), mark, &mut delayed);
+                queue.restore_with_state((extent, n), state, &mut delayed);
             }
         }
         delayed.sort_unstable();
         queue.delayed = delayed.into_iter().collect();
-        queue.reconsider_deadlines();
-        queue.doubt_bytes();
+        queue.reset_deadlines();
+        queue.schedule_recount();
         queue
     }
 
-    fn restore_marked(
+    fn restore_with_state(
         &mut self,
         (extent, n): (&Extent, u32),
-        mut mark: Mark,
+        mut state: DeliveryState,
         delayed: &mut Vec<(u64, u64)>,
     ) {
         let position = extent.first + u64::from(n);
-        if (planted!(DeathsForgotten) && matches!(mark.state, State::Dying(_)))
-            || (planted!(DelaysForgotten) && mark.state == State::Delayed)
+        if (planted!(DeathsForgotten) && matches!(state.phase, DeliveryPhase::DeadLettering(_)))
+            || (planted!(DelaysForgotten) && state.phase == DeliveryPhase::Delayed)
         {
-            mark = mark.standing(State::Ready, 0);
-            self.marks.insert(position, mark);
+            state = state.with_phase(DeliveryPhase::Ready, 0);
+            self.states.insert(position, state);
         }
-        match mark.state {
-            State::Ready => {
-                let rank = self.rank(self.rules.priority(extent.traits.priority(n)), &mark);
+        match state.phase {
+            DeliveryPhase::Ready => {
+                let rank = self.rank(self.settings.priority(extent.summary.priority(n)), &state);
                 self.ready
                     .insert(rank, position..position + 1, extent.body_bytes_of(1));
             }
-            State::Delayed => {
-                delayed.push((mark.at, position));
+            DeliveryPhase::Delayed => {
+                delayed.push((state.at, position));
                 self.delayed_bytes += extent.body_bytes_of(1);
             }
-            State::Dying(reason) => self.dead().restore_dying(position, mark.at, reason),
-            State::Parked(reason) => self.dead().restore_parked(position, mark.at, reason),
+            DeliveryPhase::DeadLettering(reason) => self
+                .dead_letter_state()
+                .restore_dead_lettering(position, state.at, reason),
+            DeliveryPhase::Parked(reason) => self
+                .dead_letter_state()
+                .restore_parked(position, state.at, reason),
         }
-        if matches!(mark.state, State::Dying(_) | State::Parked(_)) {
-            self.marks.remove(position..position + 1);
+        if matches!(
+            state.phase,
+            DeliveryPhase::DeadLettering(_) | DeliveryPhase::Parked(_)
+        ) {
+            self.states.remove(position..position + 1);
         }
     }
 
@@ -124,13 +133,13 @@ impl Queue {
         // Behind messages that are not in memory it would wait for too long.
         self.replicated.is_none()
             || (self.consumers.len() > 0
-                && self.records.bytes() <= HOT_BYTES
-                && (self.rules).has_memory_behind(self.ready.len(), self.ready.bytes)
+                && self.records.bytes() <= CACHE_BYTES
+                && (self.settings).fits_in_memory(self.ready.len(), self.ready.bytes)
                 && (self.ready.len() == 0 || self.records.get(self.next - 1).is_some()))
     }
 
     /// A message's record is not wanted soon.
-    pub(super) fn put_away(&mut self, position: u64) {
+    pub(super) fn evict_record(&mut self, position: u64) {
         if self.replicated.is_some() {
             self.records.release(position);
         }
@@ -143,32 +152,33 @@ impl Queue {
     }
 
     #[inline]
-    pub(super) fn log(&mut self, change: Change) {
-        let Some(Replicated { changes, .. }) = &mut self.replicated else {
+    pub(super) fn log(&mut self, change: QueueChange) {
+        let Some(ReplicatedState { changes, .. }) = &mut self.replicated else {
             return;
         };
         match (changes.last_mut(), &change) {
-            (Some(Change::Removed(last, of_last)), Change::Removed(run, cause))
-                if last.end == run.start && of_last == cause =>
+            (Some(QueueChange::Removed(last, last_cause)), QueueChange::Removed(run, cause))
+                if last.end == run.start && last_cause == cause =>
             {
                 last.end = run.end;
             }
-            (Some(Change::Marked(last, same, of_last)), Change::Marked(run, mark, cause))
-                if last.end == run.start && same == mark && of_last == cause =>
-            {
+            (
+                Some(QueueChange::StateSet(last, last_state, last_cause)),
+                QueueChange::StateSet(run, state, cause),
+            ) if last.end == run.start && last_state == state && last_cause == cause => {
                 last.end = run.end;
             }
             _ => changes.push(change),
         }
     }
 
-    pub(super) fn log_mark(&mut self, position: u64, mark: Mark, cause: Cause) {
-        self.log(Change::Marked(position..position + 1, mark, cause));
+    pub(super) fn log_state(&mut self, position: u64, state: DeliveryState, cause: ChangeCause) {
+        self.log(QueueChange::StateSet(position..position + 1, state, cause));
     }
 
     /// The changes since this was last asked, in order.
     #[inline]
-    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+    pub(crate) fn take_changes(&mut self) -> Vec<QueueChange> {
         let replicated = self.replicated.as_mut();
         replicated.map_or_else(Vec::new, |r| std::mem::take(&mut r.changes))
     }

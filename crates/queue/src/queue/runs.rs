@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 #[derive(Debug, Default)]
-pub(super) struct Runs {
+pub(super) struct PositionSet {
     /// Start by end: taking a run's first position leaves its key as it is.
     earlier: BTreeMap<u64, u64>,
     /// The run behind all of those, which may be empty.
     last: Range<u64>,
 }
 
-impl Runs {
+impl PositionSet {
     #[inline]
     pub(super) fn first(&self) -> Option<u64> {
         match self.earlier.first_key_value() {
@@ -32,8 +32,8 @@ impl Runs {
             self.keep_earlier(before);
         } else {
             let start = self.earlier.remove(&run.start).unwrap_or(run.start);
-            let behind = self.earlier.range_mut(run.end..).next();
-            let next = behind.map_or(&mut self.last.start, |(_, next)| next);
+            let following = self.earlier.range_mut(run.end..).next();
+            let next = following.map_or(&mut self.last.start, |(_, next)| next);
             if *next == run.end {
                 *next = start;
             } else {
@@ -48,8 +48,8 @@ impl Runs {
         let start = if self.last.contains(&position) {
             std::mem::replace(&mut self.last.start, position + 1)
         } else {
-            let behind = self.earlier.range_mut(position.saturating_add(1)..).next();
-            let Some((&end, start)) = behind.filter(|(_, start)| **start <= position) else {
+            let following = self.earlier.range_mut(position.saturating_add(1)..).next();
+            let Some((&end, start)) = following.filter(|(_, start)| **start <= position) else {
                 return false;
             };
             let start = std::mem::replace(start, position + 1);
@@ -88,10 +88,10 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn agrees_with_a_plain_set() {
+    fn position_set_matches_btree_set() {
         for seed in 0..100 {
             let mut random = Random::new(seed);
-            let (mut runs, mut set) = (Runs::default(), BTreeSet::new());
+            let (mut runs, mut set) = (PositionSet::default(), BTreeSet::new());
             for step in 0..300 {
                 let position = 1 + random.below(5 + step / 8);
                 if random.below(2) == 0 {

@@ -1,13 +1,13 @@
 //! Held messages leave the queue or come back to it: by their consumer's word, or because it is
 //! gone.
 
-use super::holdings::Holding;
-use super::reading::Accuracy;
-use super::{ConsumeError, Context, Queue};
-use crate::cause::Cause;
-use crate::mark::{Mark, Reason, State};
+use super::holdings::UnackedMessage;
+use super::reading::SizeAccuracy;
+use super::{ConsumeError, Queue, QueueEnv};
+use crate::cause::ChangeCause;
+use crate::mark::{DeathReason, DeliveryPhase, DeliveryState};
 use std::collections::BTreeSet;
-use warren_model::{ConsumerId, SessionId, Settlement, Subscription, Terms, planted};
+use warren_model::{ConsumerId, ConsumerOptions, SessionId, Settlement, Subscription, planted};
 
 impl Queue {
     /// `id` settles messages, by position. Positions that it does not hold are passed over: the
@@ -18,50 +18,59 @@ impl Queue {
         id: ConsumerId,
         positions: &[u64],
         settlement: Settlement,
-        context: &mut impl Context,
+        context: &mut impl QueueEnv,
     ) -> u32 {
-        let holder = self.consumers.holder_at(id);
+        let holder = self.consumers.index_or_insert(id);
         let mut settled = 0;
         for &position in positions {
             // A message of an earlier leader may be settled before its consumer is attached again.
-            let holding = self.unhold(holder, position).or_else(|| {
+            let unacked = self.take_unacked(holder, position).or_else(|| {
                 let is_claimed = self.replicated.is_some() && self.claim(holder, position, context);
-                is_claimed.then(|| self.unhold(holder, position))?
+                is_claimed.then(|| self.take_unacked(holder, position))?
             });
             // Nor must it matter that a consumer which had it earlier has come back first.
-            let ends = !matches!(settlement, Settlement::Requeue | Settlement::Fail);
-            let holding = holding.or_else(|| ends.then(|| self.unhold_claimed(position))?);
-            let Some(holding) = holding else { continue };
+            let is_final = !matches!(settlement, Settlement::Requeue | Settlement::Fail);
+            let unacked = unacked.or_else(|| is_final.then(|| self.take_claimed(position))?);
+            let Some(unacked) = unacked else { continue };
             settled += 1;
             match settlement {
-                Settlement::Accept => self.remove(position, Cause::Accepted),
-                Settlement::Taken | Settlement::Got => self.remove(position, Cause::Taken),
-                Settlement::Discard => {
-                    self.die(position, Reason::Rejected, context.rules_are_current())
+                Settlement::Accept => self.remove(position, ChangeCause::Accepted),
+                Settlement::AutoAck | Settlement::AutoAckGet => {
+                    self.remove(position, ChangeCause::Taken)
                 }
-                Settlement::Requeue => self.put_back(&holding, Cause::Returned, context),
-                Settlement::Fail => self.put_back(&holding, Cause::Failed, context),
+                Settlement::Discard => self.dead_letter(
+                    position,
+                    DeathReason::Rejected,
+                    context.settings_are_current(),
+                ),
+                Settlement::Requeue => self.requeue(&unacked, ChangeCause::Returned, context),
+                Settlement::Fail => self.requeue(&unacked, ChangeCause::Failed, context),
             }
         }
         if settlement == Settlement::Accept {
             self.flow.ack += u64::from(settled);
         }
-        self.consumers.relieved(holder);
-        self.pump(context);
+        self.consumers.refresh(holder);
+        self.dispatch(context);
         settled
     }
 
     /// Takes a message from its holder; it is in no state afterwards.
     #[inline]
-    pub(super) fn unhold(&mut self, holder: u32, position: u64) -> Option<Holding> {
-        let holding = self.consumers.get_mut(holder)?.holdings.remove(position)?;
+    pub(super) fn take_unacked(&mut self, holder: u32, position: u64) -> Option<UnackedMessage> {
+        let unacked = self.consumers.get_mut(holder)?.unacked.remove(position)?;
         self.unacked -= 1;
-        self.unacked_bytes -= u64::from(holding.body_bytes);
-        Some(holding)
+        self.unacked_bytes -= u64::from(unacked.body_bytes);
+        Some(unacked)
     }
 
     /// A message that counted as waiting is with this consumer after all. False if it did not.
-    pub(super) fn claim(&mut self, holder: u32, position: u64, context: &mut impl Context) -> bool {
+    pub(super) fn claim(
+        &mut self,
+        holder: u32,
+        position: u64,
+        context: &mut impl QueueEnv,
+    ) -> bool {
         let due_ms = self.due_ms(position);
         // The log does not say that a delay is over, so a new leader may not know it yet.
         let delayed = due_ms
@@ -70,72 +79,86 @@ impl Queue {
         if delayed.is_none() && !self.ready.contains(position, due_ms) {
             return false;
         }
-        let Some((seen, accuracy)) = self.estimate(position, context) else {
+        let Some((info, accuracy)) = self.estimate(position, context) else {
             return false;
         };
         match delayed {
-            Some(key) => self.undelay(key, seen.head.body_bytes),
-            None => drop(self.take_ready(&seen)),
+            Some(key) => self.remove_delayed(key, info.metadata.body_bytes),
+            None => drop(self.take_ready(&info)),
         }
-        self.hold(holder, (&seen, accuracy), context.now_ms());
-        if accuracy == Accuracy::Estimated {
-            self.doubt_bytes();
+        self.add_unacked(holder, (&info, accuracy), context.now_ms());
+        if accuracy == SizeAccuracy::Estimated {
+            self.schedule_recount();
         }
         true
     }
 
     /// A message that was held goes back to its place, unless the rules delay it or end it.
-    pub(super) fn put_back(&mut self, holding: &Holding, cause: Cause, context: &mut impl Context) {
-        let position = holding.position;
-        let mut mark = self.marks.get(position).unwrap_or_default();
-        mark.returns = mark.returns.saturating_add(1);
-        mark.failures = mark.failures.saturating_add(u32::from(cause.is_failure()));
+    pub(super) fn requeue(
+        &mut self,
+        unacked: &UnackedMessage,
+        cause: ChangeCause,
+        context: &mut impl QueueEnv,
+    ) {
+        let position = unacked.position;
+        let mut state = self.states.get(position).unwrap_or_default();
+        state.returns = state.returns.saturating_add(1);
+        state.failures = state.failures.saturating_add(u32::from(cause.is_failure()));
         if self
-            .rules
+            .settings
             .delivery_limit
-            .is_some_and(|limit| mark.failures > limit)
+            .is_some_and(|limit| state.failures > limit)
         {
-            return self.die(position, Reason::DeliveryLimit, context.rules_are_current());
+            return self.dead_letter(
+                position,
+                DeathReason::DeliveryLimit,
+                context.settings_are_current(),
+            );
         }
-        if let Some(pause_ms) = self.pause_ms(&mark, cause)
+        if let Some(delay_ms) = self.requeue_delay_ms(&state, cause)
             && !planted!(RetriesAtOnce)
         {
-            let mark = mark.delayed(context.now_ms(), pause_ms);
-            self.log_mark(position, mark, cause);
-            return self.delay(position, mark, holding.body_bytes);
+            let state = state.delayed(context.now_ms(), delay_ms);
+            self.log_state(position, state, cause);
+            return self.delay(position, state, unacked.body_bytes);
         }
-        self.log_mark(position, mark, cause);
-        self.line_up(position, holding.priority, holding.body_bytes, mark);
-        if holding.accuracy == Accuracy::Estimated {
-            self.doubt_bytes_of(position, holding.body_bytes);
+        self.log_state(position, state, cause);
+        self.make_ready(position, unacked.priority, unacked.body_bytes, state);
+        if unacked.accuracy == SizeAccuracy::Estimated {
+            self.schedule_recount_of(position, unacked.body_bytes);
         }
-        self.watch_deadline_of(position);
+        self.track_deadline_at(position);
     }
 
     /// The time that a message waits after it came back.
-    fn pause_ms(&self, mark: &Mark, cause: Cause) -> Option<u64> {
-        let retry = self.rules.retry.filter(|retry| {
+    fn requeue_delay_ms(&self, state: &DeliveryState, cause: ChangeCause) -> Option<u64> {
+        let retry = self.settings.retry.filter(|retry| {
             if cause.is_failure() {
                 retry.after_failure
             } else {
-                retry.after_return && cause != Cause::LinkLost
+                retry.after_return && cause != ChangeCause::LinkLost
             }
         });
-        let of_retry = retry.map(|retry| retry.pause_ms(mark.failures, mark.returns));
+        let retry_delay = retry.map(|retry| retry.delay_ms(state.failures, state.returns));
         // The consumer may still be working on it, behind a node that is only cut off.
-        let of_node = self
-            .rules
-            .disconnected_timeout_ms
-            .filter(|ms| *ms > 0 && cause == Cause::NodeLost && !planted!(LostNodesNotAwaited));
-        of_retry.max(of_node)
+        let disconnect_delay = self.settings.disconnected_timeout_ms.filter(|ms| {
+            *ms > 0 && cause == ChangeCause::NodeLost && !planted!(LostNodesNotAwaited)
+        });
+        retry_delay.max(disconnect_delay)
     }
 
     /// A marked message is ready.
-    pub(super) fn line_up(&mut self, position: u64, priority: i16, body_bytes: u32, mark: Mark) {
-        let (rank, bytes) = (self.rank(priority, &mark), body_bytes.into());
-        self.marks.insert(position, mark);
-        if mark.state == State::Delayed {
-            self.ready.insert_due(rank, mark.at, position, bytes);
+    pub(super) fn make_ready(
+        &mut self,
+        position: u64,
+        priority: i16,
+        body_bytes: u32,
+        state: DeliveryState,
+    ) {
+        let (rank, bytes) = (self.rank(priority, &state), body_bytes.into());
+        self.states.insert(position, state);
+        if state.phase == DeliveryPhase::Delayed {
+            self.ready.insert_due(rank, state.at, position, bytes);
         } else if planted!(RequeueAtTail) {
             self.ready.insert(-1, position..position + 1, bytes);
         } else {
@@ -144,72 +167,81 @@ impl Queue {
     }
 
     /// A consumer or getter goes, and its messages go back.
-    pub(super) fn dismiss(&mut self, id: ConsumerId, cause: Cause, context: &mut impl Context) {
-        let holdings = self.consumers.remove(id).unwrap_or_default();
-        self.put_all_back(holdings.iter().collect(), cause, context);
+    pub(super) fn remove_consumer(
+        &mut self,
+        id: ConsumerId,
+        cause: ChangeCause,
+        context: &mut impl QueueEnv,
+    ) {
+        let messages = self.consumers.remove(id).unwrap_or_default();
+        self.requeue_all(messages.iter().collect(), cause, context);
     }
 
-    fn put_all_back(
+    fn requeue_all(
         &mut self,
-        mut holdings: Vec<Holding>,
-        cause: Cause,
-        context: &mut impl Context,
+        mut messages: Vec<UnackedMessage>,
+        cause: ChangeCause,
+        context: &mut impl QueueEnv,
     ) {
-        holdings.sort_by_key(|holding| holding.position);
-        for holding in holdings {
+        messages.sort_by_key(|unacked| unacked.position);
+        for unacked in messages {
             self.unacked -= 1;
-            self.unacked_bytes -= u64::from(holding.body_bytes);
-            self.put_back(&holding, cause, context);
+            self.unacked_bytes -= u64::from(unacked.body_bytes);
+            self.requeue(&unacked, cause, context);
         }
     }
 
     /// True if the queue had consumers and has none now.
-    fn dismiss_all(
+    fn remove_consumers(
         &mut self,
         ids: &[ConsumerId],
-        cause: Cause,
-        context: &mut impl Context,
+        cause: ChangeCause,
+        context: &mut impl QueueEnv,
     ) -> bool {
-        let had = self.consumers.len() > 0;
+        let had_consumers = self.consumers.len() > 0;
         for id in ids {
-            self.dismiss(*id, cause, context);
+            self.remove_consumer(*id, cause, context);
         }
-        self.pump(context);
-        had && self.consumers.len() == 0
+        self.dispatch(context);
+        had_consumers && self.consumers.len() == 0
     }
 
     /// A consumer's or getter's channel is closed. True if it was the last consumer.
-    pub(crate) fn release(&mut self, id: ConsumerId, context: &mut impl Context) -> bool {
-        self.dismiss_all(&[id], Cause::ChannelLost, context)
+    pub(crate) fn release(&mut self, id: ConsumerId, context: &mut impl QueueEnv) -> bool {
+        self.remove_consumers(&[id], ChangeCause::ChannelLost, context)
     }
 
     /// A session is gone. True if it had the last consumer.
     pub(crate) fn session_gone(
         &mut self,
         session: SessionId,
-        cause: Cause,
-        context: &mut impl Context,
+        cause: ChangeCause,
+        context: &mut impl QueueEnv,
     ) -> bool {
-        self.dismiss_all(&self.consumers.of_session(session), cause, context)
+        self.remove_consumers(&self.consumers.of_session(session), cause, context)
     }
 
     /// Whether a session has a consumer here, or holds a message.
-    pub(crate) fn knows(&self, session: SessionId) -> bool {
+    pub(crate) fn has_session(&self, session: SessionId) -> bool {
         !self.consumers.of_session(session).is_empty()
     }
 
     /// A session's link is broken: its consumers keep their messages, and take nothing until each
     /// is attached again by [`Queue::reattach`].
-    pub(crate) fn session_away(&mut self, session: SessionId) {
-        self.consumers.session_away(session);
+    pub(crate) fn session_disconnected(&mut self, session: SessionId) {
+        self.consumers.session_disconnected(session);
     }
 
     /// A session has attached all its consumers and getters over a new link. It gave up the others
     /// meanwhile, and could not say so. True if the last consumer was among them.
-    pub(crate) fn session_back(&mut self, session: SessionId, context: &mut impl Context) -> bool {
+    pub(crate) fn session_reconnected(
+        &mut self,
+        session: SessionId,
+        context: &mut impl QueueEnv,
+    ) -> bool {
         let mut ids = self.consumers.of_session(session);
-        ids.retain(|id| self.consumers.is_away(*id));
-        self.dismiss_all(&ids, Cause::ChannelLost, context)
+        ids.retain(|id| self.consumers.is_disconnected(*id));
+        self.remove_consumers(&ids, ChangeCause::ChannelLost, context)
     }
 
     /// A consumer that another leader or link has served says which messages it holds. Others that
@@ -218,35 +250,36 @@ impl Queue {
         &mut self,
         id: ConsumerId,
         subscription: Option<Subscription>,
-        terms: Terms,
-        holds: &[u64],
-        context: &mut impl Context,
+        options: ConsumerOptions,
+        claimed: &[u64],
+        context: &mut impl QueueEnv,
     ) -> Result<Vec<u64>, ConsumeError> {
         let mut before = self.consumers.remove(id).unwrap_or_default();
-        let single_active = self.rules.single_active_consumer;
-        let added =
-            subscription.map_or(Ok(()), |s| self.consumers.add(id, s, terms, single_active));
-        let (holder, mut lost) = (self.consumers.holder_at(id), Vec::new());
+        let single_active = self.settings.single_active_consumer;
+        let added = subscription.map_or(Ok(()), |s| {
+            self.consumers.add(id, s, options, single_active)
+        });
+        let (holder, mut lost) = (self.consumers.index_or_insert(id), Vec::new());
         if let Some(consumer) = self.consumers.get_mut(holder) {
-            consumer.terms = terms;
+            consumer.options = options;
         }
         // A session names a message twice if a get gave it again after a link broke.
-        let mut named = BTreeSet::new();
-        for &position in holds
+        let mut listed = BTreeSet::new();
+        for &position in claimed
             .iter()
-            .filter(|at| added.is_ok() && named.insert(**at))
+            .filter(|at| added.is_ok() && listed.insert(**at))
         {
-            if let Some(holding) = before.remove(position)
+            if let Some(unacked) = before.remove(position)
                 && let Some(consumer) = self.consumers.get_mut(holder)
             {
-                consumer.holdings.insert(holding);
-            } else if !self.lay_claim((id, holder, terms), position, context) {
+                consumer.unacked.insert(unacked);
+            } else if !self.register_claim((id, holder, options), position, context) {
                 lost.push(position);
             }
         }
-        self.consumers.relieved(holder);
-        self.put_all_back(before.iter().collect(), Cause::LinkLost, context);
-        self.pump(context);
+        self.consumers.refresh(holder);
+        self.requeue_all(before.iter().collect(), ChangeCause::LinkLost, context);
+        self.dispatch(context);
         added.map(|()| lost)
     }
 }

@@ -4,24 +4,24 @@ use super::*;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::{
-    ConsumerId, Credit, Incarnation, NodeId, SessionId, Settlement, Subscription, Terms,
+    ConsumerId, ConsumerOptions, Credit, Incarnation, NodeId, SessionId, Settlement, Subscription,
 };
 
-const USUAL: Terms = Terms {
+const DEFAULT_OPTIONS: ConsumerOptions = ConsumerOptions {
     priority: 0,
     timeout_ms: None,
     no_ack: false,
 };
 
 #[derive(Default)]
-struct Out {
+struct RecordingSink {
     delivered: Vec<(u32, u64, u32, bool)>,
-    asks: Vec<u32>,
-    back: Vec<(u32, u32)>,
+    permit_requests: Vec<u32>,
+    returned_permits: Vec<(u32, u32)>,
     cancelled: Vec<u32>,
 }
 
-impl Sink for Out {
+impl EventSink for RecordingSink {
     fn deliver(&mut self, to: ConsumerId, d: &Delivery<'_>) {
         assert!(d.offset as usize + d.len as usize <= d.block.len());
         self.delivered.push((
@@ -31,11 +31,11 @@ impl Sink for Out {
             d.redelivered,
         ));
     }
-    fn ask(&mut self, to: ConsumerId) {
-        self.asks.push(to.number);
+    fn request_permits(&mut self, to: ConsumerId) {
+        self.permit_requests.push(to.number);
     }
-    fn give_back(&mut self, to: ConsumerId, unused: u32) {
-        self.back.push((to.number, unused));
+    fn return_permits(&mut self, to: ConsumerId, unused: u32) {
+        self.returned_permits.push((to.number, unused));
     }
     fn cancelled(&mut self, to: ConsumerId) {
         self.cancelled.push(to.number);
@@ -46,17 +46,17 @@ impl Sink for Out {
 }
 
 /// Queues without rules or a log; the leader's tests have both.
-impl Context for Out {
+impl QueueEnv for RecordingSink {
     fn now_ms(&self) -> u64 {
         1
     }
-    fn rules_are_current(&self) -> bool {
+    fn settings_are_current(&self) -> bool {
         true
     }
-    fn read(&mut self, _: &Want) -> Records {
-        Records::default()
+    fn read(&mut self, _: &WantedRecords) -> RecordBuffer {
+        RecordBuffer::default()
     }
-    fn indexed(&self, _: u64) -> Option<(Head, u64)> {
+    fn estimate_from_index(&self, _: u64) -> Option<(RecordMetadata, u64)> {
         None
     }
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64) {
@@ -80,22 +80,22 @@ fn subscription(prefetch: u32) -> Subscription {
         no_ack: false,
         exclusive: false,
         prefetch,
-        by_leave: false,
+        needs_permits: false,
     }
 }
 
 /// Messages whose record is one byte: their number.
 const FIRST: u64 = 1;
 
-fn publish(queue: &mut Queue, numbers: std::ops::Range<u8>, out: &mut Out) {
+fn publish(queue: &mut Queue, numbers: std::ops::Range<u8>, out: &mut RecordingSink) {
     let block = Bytes::from(numbers.clone().collect::<Vec<u8>>());
     for i in 0..numbers.len() as u32 {
         queue.publish(&block, i, 1, out);
     }
-    queue.seal(&block);
+    queue.finish_block(&block);
 }
 
-fn got(out: &mut Out) -> Vec<(u32, bool)> {
+fn take_delivered(out: &mut RecordingSink) -> Vec<(u32, bool)> {
     std::mem::take(&mut out.delivered)
         .into_iter()
         .map(|d| (d.2, d.3))
@@ -103,30 +103,31 @@ fn got(out: &mut Out) -> Vec<(u32, bool)> {
 }
 
 #[test]
-fn requeued_messages_keep_their_places() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
+fn requeued_messages_keep_positions() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
     publish(&mut q, 1..7, &mut out);
     for _ in 0..5 {
         assert!(q.get(id(9), false, &mut out));
     }
-    let held: Vec<u64> = out.delivered.iter().map(|d| d.1).collect();
-    got(&mut out);
+    let unacked: Vec<u64> = out.delivered.iter().map(|d| d.1).collect();
+    take_delivered(&mut out);
     assert_eq!(
-        q.settle(id(9), &held[2..3], Settlement::Requeue, &mut out),
+        q.settle(id(9), &unacked[2..3], Settlement::Requeue, &mut out),
         1
     );
     assert_eq!(q.counts().ready, 2);
     q.get(id(9), false, &mut out);
-    assert_eq!(got(&mut out), [(3, true)]);
-    q.settle(id(9), &[held[1]], Settlement::Requeue, &mut out);
-    q.settle(id(9), &[held[0]], Settlement::Requeue, &mut out);
+    assert_eq!(take_delivered(&mut out), [(3, true)]);
+    q.settle(id(9), &[unacked[1]], Settlement::Requeue, &mut out);
+    q.settle(id(9), &[unacked[0]], Settlement::Requeue, &mut out);
     q.get(id(9), false, &mut out);
     q.get(id(9), false, &mut out);
-    assert_eq!(got(&mut out), [(1, true), (2, true)]);
-    assert_eq!(q.settle(id(9), &held, Settlement::Requeue, &mut out), 5);
-    q.consume(id(1), subscription(0), USUAL, &mut out).unwrap();
+    assert_eq!(take_delivered(&mut out), [(1, true), (2, true)]);
+    assert_eq!(q.settle(id(9), &unacked, Settlement::Requeue, &mut out), 5);
+    q.consume(id(1), subscription(0), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     assert_eq!(
-        got(&mut out),
+        take_delivered(&mut out),
         [
             (1, true),
             (2, true),
@@ -139,10 +140,12 @@ fn requeued_messages_keep_their_places() {
 }
 
 #[test]
-fn prefetch_holds_back_and_settling_releases() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
-    q.consume(id(1), subscription(2), USUAL, &mut out).unwrap();
-    q.consume(id(2), subscription(1), USUAL, &mut out).unwrap();
+fn prefetch_limits_deliveries_until_settlement() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
+    q.consume(id(1), subscription(2), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
+    q.consume(id(2), subscription(1), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     publish(&mut q, 0..6, &mut out);
     assert_eq!(
         out.delivered.iter().map(|d| (d.0, d.2)).collect::<Vec<_>>(),
@@ -150,7 +153,7 @@ fn prefetch_holds_back_and_settling_releases() {
     );
     assert_eq!(
         q.counts(),
-        Counts {
+        MessageCounts {
             ready: 3,
             unacked: 3,
             bytes: 6,
@@ -168,7 +171,7 @@ fn prefetch_holds_back_and_settling_releases() {
         q.settle(id(1), &[FIRST, FIRST + 2], Settlement::Accept, &mut out),
         2
     );
-    assert_eq!(got(&mut out), [(3, false), (4, false)]);
+    assert_eq!(take_delivered(&mut out), [(3, false), (4, false)]);
     assert_eq!(
         q.settle(id(1), &[FIRST], Settlement::Accept, &mut out),
         0,
@@ -177,14 +180,15 @@ fn prefetch_holds_back_and_settling_releases() {
 }
 
 #[test]
-fn a_gone_session_gives_everything_back_and_a_cancelled_consumer_keeps_what_it_holds() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
-    q.consume(id(1), subscription(2), USUAL, &mut out).unwrap();
+fn cancelled_consumer_keeps_unacked_until_session_ends() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
+    q.consume(id(1), subscription(2), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     publish(&mut q, 0..3, &mut out);
     assert!(q.cancel(id(1)), "last consumer");
     assert_eq!(
         q.counts(),
-        Counts {
+        MessageCounts {
             ready: 1,
             unacked: 2,
             bytes: 3,
@@ -193,12 +197,12 @@ fn a_gone_session_gives_everything_back_and_a_cancelled_consumer_keeps_what_it_h
     );
     assert_eq!(q.settle(id(1), &[FIRST], Settlement::Accept, &mut out), 1);
     assert!(
-        !q.session_gone(id(1).session, Cause::ChannelLost, &mut out),
+        !q.session_gone(id(1).session, ChangeCause::ChannelLost, &mut out),
         "it had no consumer any more"
     );
     assert_eq!(
         q.counts(),
-        Counts {
+        MessageCounts {
             ready: 2,
             unacked: 0,
             bytes: 2,
@@ -206,17 +210,17 @@ fn a_gone_session_gives_everything_back_and_a_cancelled_consumer_keeps_what_it_h
         }
     );
     assert_eq!(q.purge(), 2);
-    assert_eq!(q.counts(), Counts::default());
+    assert_eq!(q.counts(), MessageCounts::default());
 }
 
 #[test]
-fn credit_bounds_what_a_session_must_buffer() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
+fn credit_bounds_session_buffer() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
     let no_ack = Subscription {
         no_ack: true,
         ..subscription(0)
     };
-    q.consume(id(1), no_ack, USUAL, &mut out).unwrap();
+    q.consume(id(1), no_ack, DEFAULT_OPTIONS, &mut out).unwrap();
     let len = 64 * 1024;
     let block = Bytes::from(vec![7u8; len]);
     for _ in 0..100 {
@@ -227,7 +231,7 @@ fn credit_bounds_what_a_session_must_buffer() {
         (30..=33).contains(&sent),
         "{sent} messages of 64 KiB in a window of 2 MiB"
     );
-    q.credit(
+    q.add_credit(
         id(1),
         Credit {
             bytes: 3 * (len as u32 + Credit::OVERHEAD),
@@ -239,53 +243,55 @@ fn credit_bounds_what_a_session_must_buffer() {
 }
 
 #[test]
-fn leave_is_asked_for_once_and_what_is_unused_goes_back() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
+fn global_prefetch_requests_once_and_returns_unused_permits() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
     q.consume(
         id(1),
         Subscription {
-            by_leave: true,
+            needs_permits: true,
             ..subscription(2)
         },
-        USUAL,
+        DEFAULT_OPTIONS,
         &mut out,
     )
     .unwrap();
-    assert!(out.asks.is_empty(), "nothing to deliver yet");
+    assert!(out.permit_requests.is_empty(), "nothing to deliver yet");
     publish(&mut q, 0..4, &mut out);
-    assert_eq!(out.asks, [1]);
-    q.grant(id(1), 3, &mut out);
-    assert_eq!(got(&mut out).len(), 2, "its own prefetch is 2");
-    assert_eq!(out.back, [(1, 1)]);
-    assert_eq!(out.asks, [1], "it could not use more leave");
+    assert_eq!(out.permit_requests, [1]);
+    q.grant_permits(id(1), 3, &mut out);
+    assert_eq!(take_delivered(&mut out).len(), 2, "its own prefetch is 2");
+    assert_eq!(out.returned_permits, [(1, 1)]);
+    assert_eq!(out.permit_requests, [1], "it could not use more leave");
     q.settle(id(1), &[FIRST], Settlement::Accept, &mut out);
-    assert_eq!(out.asks, [1, 1]);
-    q.grant(id(1), 1, &mut out);
-    assert_eq!(got(&mut out), [(2, false)]);
-    q.grant(id(5), 4, &mut out);
+    assert_eq!(out.permit_requests, [1, 1]);
+    q.grant_permits(id(1), 1, &mut out);
+    assert_eq!(take_delivered(&mut out), [(2, false)]);
+    q.grant_permits(id(5), 4, &mut out);
     assert_eq!(
-        out.back[1],
+        out.returned_permits[1],
         (5, 4),
         "leave for a consumer that is gone goes back"
     );
 }
 
 #[test]
-fn exclusive_consumers_are_alone() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
-    q.consume(id(1), subscription(0), USUAL, &mut out).unwrap();
+fn exclusive_consumer_excludes_others() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
+    q.consume(id(1), subscription(0), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     let exclusive = Subscription {
         exclusive: true,
         ..subscription(0)
     };
     assert_eq!(
-        q.consume(id(2), exclusive, USUAL, &mut out),
+        q.consume(id(2), exclusive, DEFAULT_OPTIONS, &mut out),
         Err(ConsumeError::ExclusiveUse)
     );
     q.cancel(id(1));
-    q.consume(id(2), exclusive, USUAL, &mut out).unwrap();
+    q.consume(id(2), exclusive, DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     assert_eq!(
-        q.consume(id(3), subscription(0), USUAL, &mut out),
+        q.consume(id(3), subscription(0), DEFAULT_OPTIONS, &mut out),
         Err(ConsumeError::ExclusiveUse)
     );
     assert_eq!(q.delete(&mut out), 0);
@@ -293,13 +299,14 @@ fn exclusive_consumers_are_alone() {
 }
 
 #[test]
-fn one_straggler_does_not_pin_the_positions_that_pass_it() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
-    q.consume(id(1), subscription(0), USUAL, &mut out).unwrap();
+fn one_unacked_message_does_not_pin_later_slots() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
+    q.consume(id(1), subscription(0), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     let block = Bytes::from_static(b"x");
     for _ in 0..100_000u32 {
         q.publish(&block, 0, 1, &mut out);
-        q.credit(
+        q.add_credit(
             id(1),
             Credit {
                 bytes: 1 + Credit::OVERHEAD,
@@ -321,37 +328,37 @@ fn one_straggler_does_not_pin_the_positions_that_pass_it() {
     );
     assert_eq!(q.settle(id(1), &all[..1], Settlement::Requeue, &mut out), 1);
     assert_eq!(
-        got(&mut out),
+        take_delivered(&mut out),
         [(u32::from(b'x'), true)],
         "it is delivered again"
     );
     assert_eq!(q.settle(id(1), &all[..1], Settlement::Accept, &mut out), 1);
     assert_eq!(
         q.counts(),
-        Counts {
+        MessageCounts {
             consumers: 1,
-            ..Counts::default()
+            ..MessageCounts::default()
         }
     );
 }
 
 #[test]
-fn a_block_of_which_little_is_kept_is_let_go() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
+fn mostly_unused_block_is_released() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
     let mut bytes = vec![0u8; 100_000];
     bytes[70_000] = 42;
     let block = Bytes::from(bytes);
     q.publish(&block, 70_000, 10, &mut out);
-    q.seal(&block);
+    q.finish_block(&block);
     assert!(block.is_unique(), "the queue copied its 10 bytes out");
     q.get(id(1), true, &mut out);
-    assert_eq!(got(&mut out), [(42, false)]);
-    assert_eq!(q.counts(), Counts::default());
+    assert_eq!(take_delivered(&mut out), [(42, false)]);
+    assert_eq!(q.counts(), MessageCounts::default());
 }
 
 #[test]
-fn a_block_that_comes_in_two_runs_stays_whole() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
+fn block_enqueued_in_two_runs_stays_intact() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
     let mut bytes = vec![7u8; 100_000];
     bytes[90_000] = 42;
     let block = Bytes::from(bytes);
@@ -362,14 +369,21 @@ fn a_block_that_comes_in_two_runs_stays_whole() {
             offset,
             len,
         };
-        q.arrive(position, &record, &mut out);
-        q.seal(&block);
+        q.enqueue(position, &record, &mut out);
+        q.finish_block(&block);
     }
-    q.consume(id(1), subscription(0), USUAL, &mut out).unwrap();
-    assert_eq!(got(&mut out), [(7, false), (42, false)]);
+    q.consume(id(1), subscription(0), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
+    assert_eq!(take_delivered(&mut out), [(7, false), (42, false)]);
 }
 
-fn feed(queue: &mut Queue, position: u64, number: u8, held: Option<ConsumerId>, out: &mut Out) {
+fn feed(
+    queue: &mut Queue,
+    position: u64,
+    number: u8,
+    holder_id: Option<ConsumerId>,
+    out: &mut RecordingSink,
+) {
     let block = Bytes::from(vec![number]);
     let record = Record {
         arrived_ms: 1,
@@ -377,43 +391,44 @@ fn feed(queue: &mut Queue, position: u64, number: u8, held: Option<ConsumerId>, 
         offset: 0,
         len: 1,
     };
-    let service = std::mem::replace(&mut queue.service, Service::Suspended);
-    queue.arrive(position, &record, out);
+    let mode = std::mem::replace(&mut queue.mode, ServiceMode::Suspended);
+    queue.enqueue(position, &record, out);
     if number >= 128 {
-        let returned = Mark {
+        let returned = DeliveryState {
             returns: 1,
-            ..Mark::default()
+            ..DeliveryState::default()
         };
-        queue.marks.insert(position, returned);
+        queue.states.insert(position, returned);
     }
-    if let Some(holder) = held.map(|id| queue.consumers.holder_at(id)) {
+    if let Some(holder) = holder_id.map(|id| queue.consumers.index_or_insert(id)) {
         assert!(queue.claim(holder, position, out));
     }
-    queue.set_service(service);
-    queue.pump(out);
+    queue.set_mode(mode);
+    queue.dispatch(out);
 }
 
 #[test]
-fn a_consumer_that_comes_back_keeps_what_it_says_it_has() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
-    q.consume(id(1), subscription(4), USUAL, &mut out).unwrap();
+fn reattached_consumer_keeps_claimed_messages() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
+    q.consume(id(1), subscription(4), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     for number in 1..=6 {
         feed(&mut q, 10 + u64::from(number), number, None, &mut out);
     }
-    assert_eq!(got(&mut out).len(), 4);
+    assert_eq!(take_delivered(&mut out).len(), 4);
     // 12 and 14 were lost on their way; 40 never was here, 5 went long ago.
     let attached = q.reattach(
         id(1),
         Some(subscription(4)),
-        USUAL,
+        DEFAULT_OPTIONS,
         &[5, 11, 13, 40],
         &mut out,
     );
     assert_eq!(attached, Ok(vec![5, 40]));
-    assert_eq!(got(&mut out), [(2, true), (4, true)]);
+    assert_eq!(take_delivered(&mut out), [(2, true), (4, true)]);
     assert_eq!(
         q.counts(),
-        Counts {
+        MessageCounts {
             ready: 2,
             unacked: 4,
             bytes: 6,
@@ -424,111 +439,144 @@ fn a_consumer_that_comes_back_keeps_what_it_says_it_has() {
         q.settle(id(1), &[11, 12, 13, 14], Settlement::Accept, &mut out),
         4
     );
-    assert_eq!(got(&mut out), [(5, false), (6, false)]);
+    assert_eq!(take_delivered(&mut out), [(5, false), (6, false)]);
     // With another leader: the queue is new, and fed with what is there.
     let mut q = Queue::new(Arc::default());
     feed(&mut q, 15, 5, None, &mut out);
     feed(&mut q, 16, 6, None, &mut out);
     assert_eq!(
-        q.reattach(id(1), Some(subscription(4)), USUAL, &[15], &mut out),
+        q.reattach(
+            id(1),
+            Some(subscription(4)),
+            DEFAULT_OPTIONS,
+            &[15],
+            &mut out
+        ),
         Ok(vec![])
     );
-    assert_eq!(got(&mut out), [(6, false)]);
+    assert_eq!(take_delivered(&mut out), [(6, false)]);
     assert_eq!(q.settle(id(1), &[15, 16], Settlement::Accept, &mut out), 2);
     assert_eq!(
         q.counts(),
-        Counts {
+        MessageCounts {
             consumers: 1,
-            ..Counts::default()
+            ..MessageCounts::default()
         }
     );
 }
 
 #[test]
-fn a_consumer_whose_link_is_broken_takes_nothing_until_it_comes_back() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
-    q.consume(id(1), subscription(2), USUAL, &mut out).unwrap();
+fn disconnected_consumer_receives_nothing_until_reattached() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
+    q.consume(id(1), subscription(2), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     for number in 1..=6 {
         feed(&mut q, 10 + u64::from(number), number, None, &mut out);
     }
-    assert_eq!(got(&mut out), [(1, false), (2, false)]);
-    q.session_away(id(1).session);
+    assert_eq!(take_delivered(&mut out), [(1, false), (2, false)]);
+    q.session_disconnected(id(1).session);
     // Its acknowledgement comes over the new link before it is attached again.
     assert_eq!(q.settle(id(1), &[11], Settlement::Accept, &mut out), 1);
-    assert_eq!(got(&mut out), []);
+    assert_eq!(take_delivered(&mut out), []);
     assert_eq!(
-        q.reattach(id(1), Some(subscription(2)), USUAL, &[12], &mut out),
+        q.reattach(
+            id(1),
+            Some(subscription(2)),
+            DEFAULT_OPTIONS,
+            &[12],
+            &mut out
+        ),
         Ok(vec![])
     );
-    assert_eq!(got(&mut out), [(3, false)]);
+    assert_eq!(take_delivered(&mut out), [(3, false)]);
     assert_eq!(q.settle(id(1), &[12, 13], Settlement::Accept, &mut out), 2);
-    assert_eq!(got(&mut out), [(4, false), (5, false)]);
+    assert_eq!(take_delivered(&mut out), [(4, false), (5, false)]);
 }
 
 #[test]
-fn a_consumer_that_was_given_up_while_its_link_was_broken_goes_with_the_next_one() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
+fn consumer_closed_while_disconnected_is_removed_on_reconnect() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
     let other = ConsumerId { number: 2, ..id(1) };
-    q.consume(id(1), subscription(1), USUAL, &mut out).unwrap();
-    q.consume(other, subscription(1), USUAL, &mut out).unwrap();
+    q.consume(id(1), subscription(1), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
+    q.consume(other, subscription(1), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     for number in 1..=3 {
         feed(&mut q, 10 + u64::from(number), number, None, &mut out);
     }
-    assert_eq!(got(&mut out), [(1, false), (2, false)]);
-    q.session_away(id(1).session);
+    assert_eq!(take_delivered(&mut out), [(1, false), (2, false)]);
+    q.session_disconnected(id(1).session);
     // The other one was cancelled meanwhile; what it held is for the one that is left.
     assert_eq!(
-        q.reattach(id(1), Some(subscription(2)), USUAL, &[11], &mut out),
+        q.reattach(
+            id(1),
+            Some(subscription(2)),
+            DEFAULT_OPTIONS,
+            &[11],
+            &mut out
+        ),
         Ok(vec![])
     );
-    assert_eq!(got(&mut out), [(3, false)]);
-    assert!(!q.session_back(id(1).session, &mut out));
+    assert_eq!(take_delivered(&mut out), [(3, false)]);
+    assert!(!q.session_reconnected(id(1).session, &mut out));
     assert_eq!((q.counts().ready, q.counts().consumers), (1, 1));
     assert_eq!(q.settle(id(1), &[11], Settlement::Accept, &mut out), 1);
-    assert_eq!(got(&mut out), [(2, true)]);
-    assert!(!q.session_back(id(1).session, &mut out), "nobody is away");
-    q.session_away(id(1).session);
-    assert!(q.session_back(id(1).session, &mut out));
+    assert_eq!(take_delivered(&mut out), [(2, true)]);
+    assert!(
+        !q.session_reconnected(id(1).session, &mut out),
+        "nobody is away"
+    );
+    q.session_disconnected(id(1).session);
+    assert!(q.session_reconnected(id(1).session, &mut out));
     assert_eq!((q.counts().ready, q.counts().unacked), (2, 0));
 }
 
 #[test]
-fn who_asks_again_over_a_new_link_begins_anew() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
-    q.consume(id(1), subscription(1), USUAL, &mut out).unwrap();
+fn repeated_request_over_new_link_requeues_earlier_deliveries() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
+    q.consume(id(1), subscription(1), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     for number in 1..=2 {
         feed(&mut q, 10 + u64::from(number), number, None, &mut out);
     }
     assert!(q.get(id(2), false, &mut out));
-    assert_eq!(got(&mut out), [(1, false), (2, false)]);
+    assert_eq!(take_delivered(&mut out), [(1, false), (2, false)]);
     for session in [id(1).session, id(2).session] {
-        q.session_away(session);
+        q.session_disconnected(session);
     }
     // Neither has heard that it was given something.
-    q.consume(id(1), subscription(1), USUAL, &mut out).unwrap();
-    assert_eq!(got(&mut out), [(1, true)]);
+    q.consume(id(1), subscription(1), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
+    assert_eq!(take_delivered(&mut out), [(1, true)]);
     assert!(q.get(id(2), false, &mut out));
-    assert_eq!(got(&mut out), [(2, true)]);
+    assert_eq!(take_delivered(&mut out), [(2, true)]);
     for session in [id(1).session, id(2).session] {
-        assert!(!q.session_back(session, &mut out));
+        assert!(!q.session_reconnected(session, &mut out));
     }
     assert_eq!((q.counts().ready, q.counts().unacked), (0, 2));
 }
 
 #[test]
-fn a_message_that_two_say_they_hold_is_the_first_ones() {
-    let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
-    q.consume(id(1), subscription(1), USUAL, &mut out).unwrap();
+fn claim_to_another_consumers_message_is_rejected() {
+    let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
+    q.consume(id(1), subscription(1), DEFAULT_OPTIONS, &mut out)
+        .unwrap();
     feed(&mut q, 11, 1, None, &mut out);
-    assert_eq!(got(&mut out), [(1, false)]);
-    let attached = q.reattach(id(2), Some(subscription(1)), USUAL, &[11], &mut out);
+    assert_eq!(take_delivered(&mut out), [(1, false)]);
+    let attached = q.reattach(
+        id(2),
+        Some(subscription(1)),
+        DEFAULT_OPTIONS,
+        &[11],
+        &mut out,
+    );
     assert_eq!(attached, Ok(vec![11]));
     assert_eq!(q.settle(id(1), &[11], Settlement::Accept, &mut out), 1);
 }
 
 /// Random calls against a naive model: order, counts and flags agree.
 #[test]
-fn random_calls_agree_with_a_naive_queue() {
+fn random_operations_match_model_queue() {
     for seed in 0..400u64 {
         // The second half is fed at given positions, as replicated queues are.
         let replicated = seed >= 200;
@@ -539,10 +587,10 @@ fn random_calls_agree_with_a_naive_queue() {
             state ^= state << 17;
             state % n
         };
-        let (mut q, mut out) = (Queue::new(Arc::default()), Out::default());
+        let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
         // (position, number, redelivered) and what is held.
         let mut ready: std::collections::BTreeMap<u64, (u8, bool)> = Default::default();
-        let mut held: std::collections::BTreeMap<u64, (u8, bool)> = Default::default();
+        let mut unacked: std::collections::BTreeMap<u64, (u8, bool)> = Default::default();
         let (mut next, mut number) = (1u64, 0u8);
         for _ in 0..300 {
             match random(6) {
@@ -552,7 +600,7 @@ fn random_calls_agree_with_a_naive_queue() {
                     number = number % 128 + if redelivered { 128 } else { 0 };
                     if random(4) == 0 {
                         feed(&mut q, next, number, Some(id(1)), &mut out);
-                        held.insert(next, (number, redelivered));
+                        unacked.insert(next, (number, redelivered));
                     } else {
                         feed(&mut q, next, number, None, &mut out);
                         ready.insert(next, (number, redelivered));
@@ -571,7 +619,7 @@ fn random_calls_agree_with_a_naive_queue() {
                         next += 1;
                     }
                     number = number.wrapping_add(n);
-                    q.seal(&block);
+                    q.finish_block(&block);
                 }
                 2 | 3 => {
                     let no_ack = random(3) == 0;
@@ -584,20 +632,21 @@ fn random_calls_agree_with_a_naive_queue() {
                             Some((1, position, u32::from(n), redelivered))
                         );
                         if !no_ack {
-                            held.insert(position, (n, redelivered));
+                            unacked.insert(position, (n, redelivered));
                         }
                     }
                 }
                 4 => {
-                    let Some(&position) =
-                        held.keys().nth(random(held.len().max(1) as u64) as usize)
+                    let Some(&position) = unacked
+                        .keys()
+                        .nth(random(unacked.len().max(1) as u64) as usize)
                     else {
                         continue;
                     };
                     let settlement = [Settlement::Accept, Settlement::Discard, Settlement::Requeue]
                         [random(3) as usize];
                     assert_eq!(q.settle(id(1), &[position], settlement, &mut out), 1);
-                    let (n, _) = held.remove(&position).unwrap();
+                    let (n, _) = unacked.remove(&position).unwrap();
                     if settlement == Settlement::Requeue {
                         ready.insert(position, (n, true));
                     }
@@ -614,8 +663,8 @@ fn random_calls_agree_with_a_naive_queue() {
                 (counts.ready, counts.unacked, counts.bytes),
                 (
                     ready.len() as u64,
-                    held.len() as u64,
-                    (ready.len() + held.len()) as u64
+                    unacked.len() as u64,
+                    (ready.len() + unacked.len()) as u64
                 ),
                 "seed {seed}"
             );

@@ -9,10 +9,10 @@
 //! Cost: a draw (two multiplications) for each destination and a logarithm for each distinct weight; memory for each destination, whatever its
 //! weight. The arithmetic is plain IEEE 754 addition, multiplication and division, which every machine does alike.
 
-use super::{BadProperties, ExchangeType, Lookup, NewBinding, Parsed, Scratch, Store};
+use super::{BadProperties, ExchangeType, Lookup, NewBinding, ParsedProperties, Scratch, Store};
 use crate::arguments::as_text;
 use crate::bindings::End;
-use crate::hash::{Stable, mix};
+use crate::hash::{StableHasher, mix};
 use crate::text;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,22 +24,22 @@ const WEIGHT_MAX: u32 = 10_000;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ConsistentHash {
-    input: Input,
+    input: HashInput,
     /// Destinations by total weight, lightest first; no group is empty.
-    groups: Vec<Group>,
-    homes: BTreeMap<End, Home>,
+    groups: Vec<WeightGroup>,
+    positions: BTreeMap<End, MemberPosition>,
 }
 
 /// Where a destination stands: its group's weight and its place among the members.
 #[derive(Clone, Copy, Debug)]
-struct Home {
+struct MemberPosition {
     weight: u64,
-    place: u32,
+    index: u32,
 }
 
 /// The part of a message that is hashed.
 #[derive(Clone, Debug)]
-enum Input {
+enum HashInput {
     RoutingKey,
     Header(Box<[u8]>),
     MessageId,
@@ -48,7 +48,7 @@ enum Input {
 }
 
 #[derive(Clone, Debug)]
-struct Group {
+struct WeightGroup {
     weight: u64,
     members: Vec<Member>,
 }
@@ -64,7 +64,7 @@ struct Member {
 
 impl Member {
     fn new(destination: End, name: &Arc<str>) -> Self {
-        let mut hash = Stable::new();
+        let mut hash = StableHasher::new();
         hash.write(if destination.as_queue().is_some() {
             b"q"
         } else {
@@ -79,15 +79,18 @@ impl Member {
     }
 
     #[inline]
-    fn draw(&self, key: u64) -> u64 {
+    fn score(&self, key: u64) -> u64 {
         mix(self.seed ^ key)
     }
 }
 
-impl Group {
+impl WeightGroup {
     /// Among equal weights the greatest draw wins.
     fn best(&self, key: u64) -> Option<(u64, &Member)> {
-        let mut members = self.members.iter().map(|member| (member.draw(key), member));
+        let mut members = self
+            .members
+            .iter()
+            .map(|member| (member.score(key), member));
         let first = members.next()?;
         Some(members.fold(first, |best, other| {
             let better = other.0 > best.0
@@ -106,29 +109,30 @@ impl ConsistentHash {
             return group.best(key).map(|(_, member)| member.destination);
         }
         let scored = self.groups.iter().filter_map(|group| {
-            let (draw, member) = group.best(key)?;
-            Some((minus_ln(draw) / group.weight as f64, member.destination))
+            let (score, member) = group.best(key)?;
+            Some((minus_ln(score) / group.weight as f64, member.destination))
         });
         scored
             .reduce(|best, other| if other.0 < best.0 { other } else { best })
             .map(|(_, destination)| destination)
     }
 
-    fn group(&self, weight: u64) -> Result<usize, usize> {
+    fn find_group(&self, weight: u64) -> Result<usize, usize> {
         self.groups
             .binary_search_by_key(&weight, |group| group.weight)
     }
 
     /// Takes a destination out, with its total weight.
-    fn leave(&mut self, destination: End) -> Option<(Member, u64)> {
-        let Home { weight, place } = self.homes.remove(&destination)?;
-        let Ok(at) = self.group(weight) else {
+    fn remove_member(&mut self, destination: End) -> Option<(Member, u64)> {
+        let MemberPosition { weight, index } = self.positions.remove(&destination)?;
+        let Ok(at) = self.find_group(weight) else {
             unreachable!("a destination's weight has a group");
         };
         let members = &mut self.groups[at].members;
-        let member = members.swap_remove(place as usize);
-        if let Some(moved) = members.get(place as usize) {
-            self.homes.insert(moved.destination, Home { weight, place });
+        let member = members.swap_remove(index as usize);
+        if let Some(moved) = members.get(index as usize) {
+            self.positions
+                .insert(moved.destination, MemberPosition { weight, index });
         } else if members.is_empty() {
             self.groups.remove(at);
         }
@@ -136,48 +140,50 @@ impl ConsistentHash {
     }
 
     /// Takes a destination in that is not there.
-    fn join(&mut self, member: Member, weight: u64) {
-        let at = self.group(weight).unwrap_or_else(|at| {
+    fn insert_member(&mut self, member: Member, weight: u64) {
+        let at = self.find_group(weight).unwrap_or_else(|at| {
             let members = Vec::new();
-            self.groups.insert(at, Group { weight, members });
+            self.groups.insert(at, WeightGroup { weight, members });
             at
         });
         let members = &mut self.groups[at].members;
-        let place = members.len() as u32;
-        self.homes
-            .insert(member.destination, Home { weight, place });
+        let index = members.len() as u32;
+        self.positions
+            .insert(member.destination, MemberPosition { weight, index });
         members.push(member);
     }
 
     fn weight_of(&self, destination: End) -> u64 {
-        self.homes.get(&destination).map_or(0, |home| home.weight)
+        self.positions
+            .get(&destination)
+            .map_or(0, |position| position.weight)
     }
 
     fn key(&self, lookup: &Lookup<'_, '_>) -> Result<u64, BadProperties> {
-        let mut hash = Stable::new();
+        let mut hash = StableHasher::new();
         let parsed = || lookup.message.parsed();
         match &self.input {
-            Input::RoutingKey => hash.write(lookup.message.first_key()),
-            Input::Header(name) => {
-                if let Some(value) = Parsed::header(parsed()?, name) {
+            HashInput::RoutingKey => hash.write(lookup.message.first_key()),
+            HashInput::Header(name) => {
+                if let Some(value) = ParsedProperties::header(parsed()?, name) {
                     hash_value(&mut hash, value);
                 }
             }
-            Input::MessageId => hash.write(
+            HashInput::MessageId => hash.write(
                 parsed()?
                     .properties
                     .message_id
                     .unwrap_or_default()
                     .as_bytes(),
             ),
-            Input::CorrelationId => hash.write(
+            HashInput::CorrelationId => hash.write(
                 parsed()?
                     .properties
                     .correlation_id
                     .unwrap_or_default()
                     .as_bytes(),
             ),
-            Input::Timestamp => {
+            HashInput::Timestamp => {
                 if let Some(seconds) = parsed()?.properties.timestamp {
                     hash.write(seconds.to_string().as_bytes());
                 }
@@ -188,7 +194,7 @@ impl ConsistentHash {
 }
 
 /// Texts and bytes hash as they are, numbers as their decimal text (whatever their width), anything else in its wire form.
-fn hash_value(hash: &mut Stable, value: &Value<'_>) {
+fn hash_value(hash: &mut StableHasher, value: &Value<'_>) {
     if let Some(number) = value.as_integer() {
         return hash.write(number.to_string().as_bytes());
     }
@@ -201,9 +207,9 @@ fn hash_value(hash: &mut Stable, value: &Value<'_>) {
 }
 
 /// `-ln((draw + 1/2) / 2^53)` for the draw's upper 53 bits. Written out, because the platform's `ln` may differ in the last bit between machines.
-fn minus_ln(draw: u64) -> f64 {
+fn minus_ln(score: u64) -> f64 {
     const MANTISSA: u64 = (1 << 52) - 1;
-    let unit = ((draw >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
+    let unit = ((score >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
     let bits = unit.to_bits();
     let mut exponent = (bits >> 52) as i64 - 1023;
     let mut mantissa = f64::from_bits(bits & MANTISSA | 1023 << 52);
@@ -220,7 +226,7 @@ fn minus_ln(draw: u64) -> f64 {
     -(exponent as f64 * std::f64::consts::LN_2 + 2.0 * s * (1.0 + series))
 }
 
-fn weight(key: &[u8]) -> Result<u32, Refusal> {
+fn parse_weight(key: &[u8]) -> Result<u32, Refusal> {
     let not_a_number = || {
         Refusal::precondition_failed(format!(
             "The binding key must be an integer: {}",
@@ -265,11 +271,11 @@ impl ExchangeType for ConsistentHash {
             }),
         };
         let input = match (text("hash-header")?, text("hash-property")?) {
-            (None, None) => Input::RoutingKey,
-            (Some(name), None) => Input::Header(name.into()),
-            (None, Some(b"message_id")) => Input::MessageId,
-            (None, Some(b"correlation_id")) => Input::CorrelationId,
-            (None, Some(b"timestamp")) => Input::Timestamp,
+            (None, None) => HashInput::RoutingKey,
+            (Some(name), None) => HashInput::Header(name.into()),
+            (None, Some(b"message_id")) => HashInput::MessageId,
+            (None, Some(b"correlation_id")) => HashInput::CorrelationId,
+            (None, Some(b"timestamp")) => HashInput::Timestamp,
             (None, Some(other)) => {
                 return Err(Refusal::precondition_failed(format!(
                     "Unsupported property: {}",
@@ -285,34 +291,35 @@ impl ExchangeType for ConsistentHash {
         Ok(Self {
             input,
             groups: Vec::new(),
-            homes: BTreeMap::new(),
+            positions: BTreeMap::new(),
         })
     }
 
     fn check_binding(&self, key: &[u8], _: Table<'_>) -> Result<(), Refusal> {
-        weight(key).map(drop)
+        parse_weight(key).map(drop)
     }
 
     fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>) {
         // Bindings are checked before they are recorded.
-        let added = weight(binding.key).unwrap_or(1);
-        store.bindings.set_mark(binding.number, added);
-        let (member, before) = self.leave(binding.destination).unwrap_or_else(|| {
+        let added = parse_weight(binding.key).unwrap_or(1);
+        store.bindings.set_matcher_data(binding.number, added);
+        let (member, before) = self.remove_member(binding.destination).unwrap_or_else(|| {
             (
                 Member::new(binding.destination, binding.destination_name),
                 0,
             )
         });
-        self.join(member, before + u64::from(added));
+        self.insert_member(member, before + u64::from(added));
     }
 
     fn remove(&mut self, store: &mut Store<'_>, number: u32) {
-        let removed = u64::from(store.bindings.mark(number));
-        let Some((member, before)) = self.leave(store.bindings.get(number).destination) else {
+        let removed = u64::from(store.bindings.matcher_data(number));
+        let Some((member, before)) = self.remove_member(store.bindings.get(number).destination)
+        else {
             unreachable!("every binding's destination has its home");
         };
         if before > removed {
-            self.join(member, before - removed);
+            self.insert_member(member, before - removed);
         }
     }
 
@@ -337,22 +344,29 @@ impl ExchangeType for ConsistentHash {
         let destination = lookup.bindings.get(number).destination;
         let matched = self.winner(key) == Some(destination);
         let weight = self.weight_of(destination);
-        let total: u64 = self.homes.values().map(|home| home.weight).sum();
-        let won = if matched {
+        let total: u64 = self
+            .positions
+            .values()
+            .map(|position| position.weight)
+            .sum();
+        let result = if matched {
             "has the best draw"
         } else {
             "another destination has a better draw"
         };
         Ok((
             matched,
-            format!("{won} for hash {key:016x}; weight {weight} of {total}"),
+            format!("{result} for hash {key:016x}; weight {weight} of {total}"),
         ))
     }
 
     fn reads_message(&self) -> bool {
         match self.input {
-            Input::RoutingKey => false,
-            Input::Header(_) | Input::MessageId | Input::CorrelationId | Input::Timestamp => true,
+            HashInput::RoutingKey => false,
+            HashInput::Header(_)
+            | HashInput::MessageId
+            | HashInput::CorrelationId
+            | HashInput::Timestamp => true,
         }
     }
 }
@@ -362,10 +376,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn weights_are_integers_from_one_to_the_limit() {
-        assert_eq!(weight(b"1"), Ok(1));
-        assert_eq!(weight(b"10000"), Ok(10_000));
-        let text = |key: &[u8]| weight(key).unwrap_err().text;
+    fn weight_must_be_integer_within_range() {
+        assert_eq!(parse_weight(b"1"), Ok(1));
+        assert_eq!(parse_weight(b"10000"), Ok(10_000));
+        let text = |key: &[u8]| parse_weight(key).unwrap_err().text;
         for key in [&b"abc"[..], b"", b"1.5", b" 1", b"1 ", b"-", b"\xff"] {
             assert!(
                 text(key).starts_with("The binding key must be an integer: <<"),
@@ -385,8 +399,8 @@ mod tests {
     }
 
     #[test]
-    fn the_logarithm_is_right_to_the_last_bits() {
-        for draw in [
+    fn minus_ln_matches_std_within_rounding() {
+        for score in [
             0,
             1 << 11,
             12345 << 40,
@@ -395,9 +409,9 @@ mod tests {
             u64::MAX - (1 << 12),
             u64::MAX,
         ] {
-            let unit = ((draw >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
-            let (ours, std) = (minus_ln(draw), -unit.ln());
-            assert!((ours - std).abs() <= std * 4e-15, "{draw:x}: {ours} {std}");
+            let unit = ((score >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
+            let (ours, std) = (minus_ln(score), -unit.ln());
+            assert!((ours - std).abs() <= std * 4e-15, "{score:x}: {ours} {std}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Bindings of one key form a chain, whose head is found by the key's symbol: routing costs one look-up and the matching bindings.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
-use crate::bindings::{End, List};
+use crate::bindings::{BindingList, End};
 use crate::hash;
 use crate::slab::NONE;
 use hashbrown::HashTable;
@@ -40,9 +40,11 @@ impl ExchangeType for Direct {
             .chains
             .entry(hash::mix(u64::from(key)), |chain| chain.key == key, hasher);
         let mut chain = chain.or_insert(KeyChain { key, head: NONE });
-        store
-            .bindings
-            .link(List::Match, &mut chain.get_mut().head, binding.number);
+        store.bindings.link(
+            BindingList::Match,
+            &mut chain.get_mut().head,
+            binding.number,
+        );
     }
 
     fn remove(&mut self, store: &mut Store<'_>, number: u32) {
@@ -55,7 +57,7 @@ impl ExchangeType for Direct {
         };
         store
             .bindings
-            .unlink(List::Match, &mut chain.get_mut().head, number);
+            .unlink(BindingList::Match, &mut chain.get_mut().head, number);
         if chain.get().head == NONE {
             chain.remove();
         }
@@ -78,7 +80,7 @@ impl ExchangeType for Direct {
                 hits.extend(
                     lookup
                         .bindings
-                        .iter(List::Match, chain.head)
+                        .iter(BindingList::Match, chain.head)
                         .map(|number| lookup.bindings.get(number).destination),
                 );
             }

@@ -1,7 +1,7 @@
 //! Fanout exchanges: every binding takes every message. The exchange's own list of bindings is all that is needed.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
-use crate::bindings::{End, List};
+use crate::bindings::{BindingList, End};
 use warren_model::Refusal;
 use warren_protocol::Table;
 
@@ -30,7 +30,7 @@ impl ExchangeType for Fanout {
         hits.extend(
             lookup
                 .bindings
-                .iter(List::Source, lookup.sources.head)
+                .iter(BindingList::Source, lookup.outgoing.head)
                 .map(|number| lookup.bindings.get(number).destination),
         );
         Ok(())

@@ -6,7 +6,7 @@
 //! not looked at. A void argument asks for presence only. No conditions at all: `all` takes everything, `any` nothing.
 //! Cost: the exchange's bindings times their conditions.
 
-use super::{BadProperties, ExchangeType, Lookup, NewBinding, Parsed, Scratch, Store};
+use super::{BadProperties, ExchangeType, Lookup, NewBinding, ParsedProperties, Scratch, Store};
 use crate::arguments::{as_float, as_text};
 use crate::bindings::End;
 use crate::text;
@@ -16,20 +16,20 @@ use warren_protocol::{Table, Value};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Headers {
     /// A binding's mark is its place in here.
-    rules: Vec<Rule>,
+    rules: Vec<HeadersRule>,
 }
 
 #[derive(Clone, Debug)]
-struct Rule {
+struct HeadersRule {
     number: u32,
     destination: End,
     any: bool,
-    conditions: Box<[(Box<[u8]>, Expected)]>,
+    conditions: Box<[(Box<[u8]>, ExpectedValue)]>,
 }
 
 /// A value, parsed and owned.
 #[derive(Clone, Debug)]
-enum Expected {
+enum ExpectedValue {
     Void,
     Integer(i128),
     Float(f64),
@@ -38,11 +38,11 @@ enum Expected {
     Bytes(Box<[u8]>),
     Timestamp(u64),
     Decimal { scale: u8, value: u32 },
-    Array(Box<[Expected]>),
-    Table(Box<[(Box<[u8]>, Expected)]>),
+    Array(Box<[ExpectedValue]>),
+    Table(Box<[(Box<[u8]>, ExpectedValue)]>),
 }
 
-impl Expected {
+impl ExpectedValue {
     fn new(value: &Value<'_>) -> Self {
         match *value {
             Value::Bool(value) => Self::Bool(value),
@@ -75,53 +75,56 @@ impl Expected {
     fn equals(&self, value: &Value<'_>) -> bool {
         match self {
             Self::Void => matches!(value, Value::Void),
-            Self::Integer(wanted) => value.as_integer() == Some(*wanted),
-            Self::Float(wanted) => as_float(value) == Some(*wanted),
-            Self::Bool(wanted) => matches!(value, Value::Bool(value) if value == wanted),
-            Self::Text(wanted) => matches!(value, Value::LongStr(value) if **value == **wanted),
-            Self::Bytes(wanted) => matches!(value, Value::Bytes(value) if **value == **wanted),
-            Self::Timestamp(wanted) => matches!(value, Value::Timestamp(value) if value == wanted),
+            Self::Integer(expected) => value.as_integer() == Some(*expected),
+            Self::Float(expected) => as_float(value) == Some(*expected),
+            Self::Bool(expected) => matches!(value, Value::Bool(value) if value == expected),
+            Self::Text(expected) => matches!(value, Value::LongStr(value) if **value == **expected),
+            Self::Bytes(expected) => matches!(value, Value::Bytes(value) if **value == **expected),
+            Self::Timestamp(expected) => {
+                matches!(value, Value::Timestamp(value) if value == expected)
+            }
             Self::Decimal {
                 scale,
-                value: wanted,
+                value: expected,
             } => {
-                matches!(value, Value::Decimal { scale: s, value: v } if s == scale && v == wanted)
+                matches!(value, Value::Decimal { scale: s, value: v } if s == scale && v == expected)
             }
-            Self::Array(wanted) => {
+            Self::Array(expected) => {
                 let Value::Array(array) = value else {
                     return false;
                 };
-                let mut wanted = wanted.iter();
-                array
-                    .iter()
-                    .all(|value| wanted.next().is_some_and(|wanted| wanted.equals(&value)))
-                    && wanted.next().is_none()
+                let mut expected = expected.iter();
+                array.iter().all(|value| {
+                    expected
+                        .next()
+                        .is_some_and(|expected| expected.equals(&value))
+                }) && expected.next().is_none()
             }
-            Self::Table(wanted) => {
+            Self::Table(expected) => {
                 let Value::Table(table) = value else {
                     return false;
                 };
-                let mut wanted = wanted.iter();
-                let fits = |(key, value): (warren_protocol::ShortStr<'_>, Value<'_>)| {
-                    wanted.next().is_some_and(|(name, wanted)| {
-                        **name == *key.as_bytes() && wanted.equals(&value)
+                let mut expected = expected.iter();
+                let entry_matches = |(key, value): (warren_protocol::ShortStr<'_>, Value<'_>)| {
+                    expected.next().is_some_and(|(name, expected)| {
+                        **name == *key.as_bytes() && expected.equals(&value)
                     })
                 };
-                table.iter().all(fits) && wanted.next().is_none()
+                table.iter().all(entry_matches) && expected.next().is_none()
             }
         }
     }
 }
 
-impl Rule {
+impl HeadersRule {
     /// The first condition that decides, and whether the rule takes the message.
-    fn decide(&self, message: &Parsed<'_>) -> (bool, Option<&[u8]>) {
-        let holds = |(key, expected): &&(Box<[u8]>, Expected)| match (message.header(key), expected)
-        {
-            (None, _) => false,
-            (Some(_), Expected::Void) => true,
-            (Some(value), expected) => expected.equals(value),
-        };
+    fn evaluate(&self, message: &ParsedProperties<'_>) -> (bool, Option<&[u8]>) {
+        let holds =
+            |(key, expected): &&(Box<[u8]>, ExpectedValue)| match (message.header(key), expected) {
+                (None, _) => false,
+                (Some(_), ExpectedValue::Void) => true,
+                (Some(value), expected) => expected.equals(value),
+            };
         let deciding = if self.any {
             self.conditions.iter().find(holds)
         } else {
@@ -151,7 +154,7 @@ fn match_mode(arguments: Table<'_>) -> Result<(bool, bool), Refusal> {
         None => Err(Refusal::precondition_failed(format!(
             "Invalid x-match field type {} (value {}); expected longstr",
             value.type_name(),
-            crate::arguments::shown(&value)
+            crate::arguments::format_value(&value)
         ))),
     }
 }
@@ -168,18 +171,18 @@ impl ExchangeType for Headers {
     fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>) {
         // Bindings are checked before they are recorded.
         let (any, with_x) = match_mode(binding.arguments).unwrap_or((false, false));
-        let counts = |key: &[u8]| key != b"x-match" && (with_x || !key.starts_with(b"x-"));
+        let is_condition = |key: &[u8]| key != b"x-match" && (with_x || !key.starts_with(b"x-"));
         let conditions = binding
             .arguments
             .iter()
-            .filter(|(key, _)| counts(key.as_bytes()));
+            .filter(|(key, _)| is_condition(key.as_bytes()));
         let conditions = conditions
-            .map(|(key, value)| (key.as_bytes().into(), Expected::new(&value)))
+            .map(|(key, value)| (key.as_bytes().into(), ExpectedValue::new(&value)))
             .collect();
         store
             .bindings
-            .set_mark(binding.number, self.rules.len() as u32);
-        self.rules.push(Rule {
+            .set_matcher_data(binding.number, self.rules.len() as u32);
+        self.rules.push(HeadersRule {
             number: binding.number,
             destination: binding.destination,
             any,
@@ -188,10 +191,10 @@ impl ExchangeType for Headers {
     }
 
     fn remove(&mut self, store: &mut Store<'_>, number: u32) {
-        let place = store.bindings.mark(number);
-        self.rules.swap_remove(place as usize);
-        if let Some(moved) = self.rules.get(place as usize) {
-            store.bindings.set_mark(moved.number, place);
+        let index = store.bindings.matcher_data(number);
+        self.rules.swap_remove(index as usize);
+        if let Some(moved) = self.rules.get(index as usize) {
+            store.bindings.set_matcher_data(moved.number, index);
         }
     }
 
@@ -208,7 +211,7 @@ impl ExchangeType for Headers {
         hits.extend(
             self.rules
                 .iter()
-                .filter(|rule| rule.decide(message).0)
+                .filter(|rule| rule.evaluate(message).0)
                 .map(|rule| rule.destination),
         );
         Ok(())
@@ -220,8 +223,8 @@ impl ExchangeType for Headers {
         number: u32,
     ) -> Result<(bool, String), BadProperties> {
         let message = lookup.message.parsed()?;
-        let rule = &self.rules[lookup.bindings.mark(number) as usize];
-        let (matched, deciding) = rule.decide(message);
+        let rule = &self.rules[lookup.bindings.matcher_data(number) as usize];
+        let (matched, deciding) = rule.evaluate(message);
         let why = match (matched, deciding) {
             (true, Some(key)) => format!("header '{}' fits", String::from_utf8_lossy(key)),
             (true, None) => "every condition holds".to_owned(),

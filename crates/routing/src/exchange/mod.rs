@@ -11,9 +11,9 @@ mod fanout;
 mod headers;
 mod topic;
 
-use crate::bindings::{Bindings, Chain, End};
+use crate::bindings::{Bindings, End, ListHead};
 use crate::hash::NumberSet;
-use crate::names::Names;
+use crate::names::Interner;
 use smallvec::SmallVec;
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -36,16 +36,16 @@ pub(crate) struct Exchange {
     /// The same by policy, where the definition does not say; kept as policies change.
     pub policy_alternate: Option<Box<str>>,
     /// Bindings from here.
-    pub sources: Chain,
+    pub outgoing: ListHead,
     /// Bindings that lead here.
-    pub bound: Chain,
+    pub incoming: ListHead,
     pub matcher: Matcher,
 }
 
 /// The parts of the table that a matcher may see and thread while a binding is added or removed.
 pub(crate) struct Store<'a> {
     pub bindings: &'a mut Bindings,
-    pub names: &'a mut Names,
+    pub names: &'a mut Interner,
 }
 
 /// A binding that is being added. It is in the slab already.
@@ -61,9 +61,9 @@ pub(crate) struct NewBinding<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Lookup<'a, 'm> {
     pub bindings: &'a Bindings,
-    pub names: &'a Names,
+    pub names: &'a Interner,
     /// The exchange's bindings.
-    pub sources: Chain,
+    pub outgoing: ListHead,
     pub message: &'a Message<'m>,
 }
 
@@ -196,11 +196,11 @@ pub fn is_predeclared(exchange: &str) -> bool {
 pub(crate) struct Message<'a> {
     pub keys: &'a [&'a [u8]],
     raw: &'a [u8],
-    parsed: OnceCell<Result<Parsed<'a>, BadProperties>>,
+    parsed: OnceCell<Result<ParsedProperties<'a>, BadProperties>>,
 }
 
 /// The properties that exchanges look at.
-pub(crate) struct Parsed<'a> {
+pub(crate) struct ParsedProperties<'a> {
     /// Sorted by key; of entries of one key the first comes first.
     headers: SmallVec<[(&'a [u8], Value<'a>); 8]>,
     pub properties: Properties<'a>,
@@ -219,15 +219,15 @@ impl<'a> Message<'a> {
         self.keys.first().copied().unwrap_or_default()
     }
 
-    pub fn parsed(&self) -> Result<&Parsed<'a>, BadProperties> {
+    pub fn parsed(&self) -> Result<&ParsedProperties<'a>, BadProperties> {
         self.parsed
-            .get_or_init(|| Parsed::new(self.raw))
+            .get_or_init(|| ParsedProperties::new(self.raw))
             .as_ref()
             .map_err(|bad| *bad)
     }
 }
 
-impl<'a> Parsed<'a> {
+impl<'a> ParsedProperties<'a> {
     fn new(raw: &'a [u8]) -> Result<Self, BadProperties> {
         if raw.is_empty() {
             return Ok(Self {
@@ -250,10 +250,10 @@ impl<'a> Parsed<'a> {
     }
 
     pub fn header(&self, key: &[u8]) -> Option<&Value<'a>> {
-        let at = self.headers.partition_point(|(known, _)| *known < key);
+        let at = self.headers.partition_point(|(name, _)| *name < key);
         self.headers
             .get(at)
-            .filter(|(known, _)| *known == key)
+            .filter(|(name, _)| *name == key)
             .map(|(_, value)| value)
     }
 }

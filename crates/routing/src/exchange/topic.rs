@@ -6,9 +6,9 @@
 //! Cost: words of the message times the nodes reached, which are prefixes of the key; bindings that do not match are not looked at.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
-use crate::bindings::{End, List};
+use crate::bindings::{BindingList, End};
 use crate::hash::{self, NumberSet};
-use crate::names::{Names, Symbol};
+use crate::names::{Interner, Symbol};
 use crate::slab::{NONE, Slab};
 use hashbrown::HashTable;
 use smallvec::SmallVec;
@@ -20,20 +20,20 @@ const ROOT: u32 = 0;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Topic {
-    nodes: Slab<Node>,
+    nodes: Slab<TrieNode>,
     /// Children by (parent, word), the wildcards' aside.
     children: HashTable<u32>,
 }
 
 #[derive(Clone, Debug)]
-struct Node {
+struct TrieNode {
     parent: u32,
     /// The word that leads here from the parent: a symbol's number, [`STAR`] or [`HASH`].
     word: u32,
     star: u32,
     hash: u32,
     /// Children by word, wildcards' aside.
-    words: u32,
+    word_children: u32,
     /// Bindings whose key ends here.
     head: u32,
 }
@@ -42,20 +42,20 @@ struct Node {
 const STAR: u32 = NONE - 1;
 const HASH: u32 = NONE - 2;
 
-impl Node {
+impl TrieNode {
     fn new(parent: u32, word: u32) -> Self {
         Self {
             parent,
             word,
             star: NONE,
             hash: NONE,
-            words: 0,
+            word_children: 0,
             head: NONE,
         }
     }
 
-    fn is_bare(&self) -> bool {
-        self.head == NONE && self.words == 0 && self.star == NONE && self.hash == NONE
+    fn is_unused(&self) -> bool {
+        self.head == NONE && self.word_children == 0 && self.star == NONE && self.hash == NONE
     }
 }
 
@@ -74,16 +74,18 @@ impl Topic {
             STAR => Some(self.nodes[parent].star).filter(|child| *child != NONE),
             HASH => Some(self.nodes[parent].hash).filter(|child| *child != NONE),
             word => {
-                let is_it = |node: &u32| {
+                let is_match = |node: &u32| {
                     self.nodes[*node].parent == parent && self.nodes[*node].word == word
                 };
-                self.children.find(hash::pair(parent, word), is_it).copied()
+                self.children
+                    .find(hash::pair(parent, word), is_match)
+                    .copied()
             }
         }
     }
 
     /// The child under `word`, made if need be; a node holds its word.
-    fn descend(&mut self, names: &mut Names, parent: u32, text: &[u8]) -> u32 {
+    fn descend(&mut self, names: &mut Interner, parent: u32, text: &[u8]) -> u32 {
         let word = match text {
             b"*" => STAR,
             b"#" => HASH,
@@ -95,12 +97,12 @@ impl Topic {
             }
             return child;
         }
-        let child = self.nodes.insert(Node::new(parent, word));
+        let child = self.nodes.insert(TrieNode::new(parent, word));
         match word {
             STAR => self.nodes[parent].star = child,
             HASH => self.nodes[parent].hash = child,
             word => {
-                self.nodes[parent].words += 1;
+                self.nodes[parent].word_children += 1;
                 let nodes = &self.nodes;
                 self.children
                     .insert_unique(hash::pair(parent, word), child, |node| {
@@ -112,17 +114,17 @@ impl Topic {
     }
 
     /// Takes out nodes that nothing needs any more, from `node` upwards.
-    fn prune(&mut self, names: &mut Names, mut node: u32) {
-        while node != ROOT && self.nodes[node].is_bare() {
-            let Node { parent, word, .. } = self.nodes.remove(node);
+    fn prune(&mut self, names: &mut Interner, mut node: u32) {
+        while node != ROOT && self.nodes[node].is_unused() {
+            let TrieNode { parent, word, .. } = self.nodes.remove(node);
             match word {
                 STAR => self.nodes[parent].star = NONE,
                 HASH => self.nodes[parent].hash = NONE,
                 word => {
-                    self.nodes[parent].words -= 1;
+                    self.nodes[parent].word_children -= 1;
                     match self
                         .children
-                        .find_entry(hash::pair(parent, word), |known| *known == node)
+                        .find_entry(hash::pair(parent, word), |candidate| *candidate == node)
                     {
                         Ok(found) => {
                             found.remove();
@@ -152,7 +154,7 @@ impl Topic {
             if state.star != NONE {
                 self.enter(state.star, next);
             }
-            if state.words > 0
+            if state.word_children > 0
                 && let Some(child) = word.and_then(|word| self.child(node, word.0))
             {
                 self.enter(child, next);
@@ -164,7 +166,7 @@ impl Topic {
 impl ExchangeType for Topic {
     fn new(_: Table<'_>, _: &str) -> Result<Self, Refusal> {
         let mut nodes = Slab::default();
-        let root = nodes.insert(Node::new(NONE, NONE));
+        let root = nodes.insert(TrieNode::new(NONE, NONE));
         debug_assert_eq!(root, ROOT);
         Ok(Self {
             nodes,
@@ -179,9 +181,11 @@ impl ExchangeType for Topic {
     fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>) {
         let node =
             words(binding.key).fold(ROOT, |node, word| self.descend(store.names, node, word));
-        store
-            .bindings
-            .link(List::Match, &mut self.nodes[node].head, binding.number);
+        store.bindings.link(
+            BindingList::Match,
+            &mut self.nodes[node].head,
+            binding.number,
+        );
     }
 
     fn remove(&mut self, store: &mut Store<'_>, number: u32) {
@@ -200,7 +204,7 @@ impl ExchangeType for Topic {
         };
         store
             .bindings
-            .unlink(List::Match, &mut self.nodes[node].head, number);
+            .unlink(BindingList::Match, &mut self.nodes[node].head, number);
         self.prune(store.names, node);
     }
 
@@ -223,7 +227,7 @@ impl ExchangeType for Topic {
                 hits.extend(
                     lookup
                         .bindings
-                        .iter(List::Match, self.nodes[node].head)
+                        .iter(BindingList::Match, self.nodes[node].head)
                         .map(|number| lookup.bindings.get(number).destination),
                 );
             }

@@ -2,27 +2,27 @@
 
 use std::borrow::Cow;
 use warren_model::command::{
-    ApplyTo, ParameterKey, PasswordHashing, Permission, Place, Policy, TopicPermission, User,
-    UserLimit, VhostDetails, VhostLimit,
+    ApplyTo, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation, TopicPermission,
+    User, UserLimit, VhostDetails, VhostLimit,
 };
-use warren_model::{Incarnation, Level, NodeId, QueueId, SessionId, ShardId};
+use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, SessionId, ShardId};
 
-use super::{BadTable, BindingKey, QueueValue, Record, VERSION, kind};
+use super::{BindingKey, QueueValue, Record, RoutingRecordError, VERSION, kind};
 use crate::limits::Limits;
-use crate::members::{NodeRecord, Placed};
+use crate::members::{NodeRecord, PlacementRecord};
 
 impl<'a> Record<'a> {
     /// Reads a record; what it says of others is not checked here.
-    pub fn decode(key: &'a [u8], value: &'a [u8]) -> Result<Self, BadTable> {
-        let damaged = |what| BadTable::Damaged {
+    pub fn decode(key: &'a [u8], value: &'a [u8]) -> Result<Self, RoutingRecordError> {
+        let corrupt = |reason| RoutingRecordError::Corrupt {
             key: key.escape_ascii().to_string(),
-            what,
+            what: reason,
         };
         match value.first() {
-            None => return Err(damaged("it has no value")),
+            None => return Err(corrupt("it has no value")),
             Some(&VERSION) => {}
             Some(&version) => {
-                return Err(BadTable::Version {
+                return Err(RoutingRecordError::Version {
                     key: key.escape_ascii().to_string(),
                     version,
                 });
@@ -30,9 +30,9 @@ impl<'a> Record<'a> {
         }
         let (mut k, mut v) = (Reader(key), Reader(&value[1..]));
         let record = read(&mut k, &mut v)
-            .ok_or_else(|| damaged("it is cut short or holds an unknown code"))?;
+            .ok_or_else(|| corrupt("it is cut short or holds an unknown code"))?;
         if !k.0.is_empty() || !v.0.is_empty() {
-            return Err(damaged("something follows its end"));
+            return Err(corrupt("something follows its end"));
         }
         Ok(record)
     }
@@ -45,7 +45,7 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             shards: v.u16()?,
         },
         kind::EPOCH => Record::Epoch(v.u64()?),
-        kind::LEVEL => Record::Level(Level(v.u8()?)),
+        kind::LEVEL => Record::Level(FeatureLevel(v.u8()?)),
         kind::NODE => Record::Node(read_node(NodeId(k.u64()?), v)?),
         kind::SHARD => Record::Shard(ShardId(k.u16()?), NodeId(v.u64()?)),
         kind::PLACEMENT => {
@@ -54,8 +54,14 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
                     .map(|_| v.u64().map(NodeId))
                     .collect::<Option<_>>()
             };
-            let (founders, replicas) = (nodes()?, nodes()?);
-            Record::Placement(ShardId(k.u16()?), Placed { founders, replicas })
+            let (bootstrap_members, replicas) = (nodes()?, nodes()?);
+            Record::Placement(
+                ShardId(k.u16()?),
+                PlacementRecord {
+                    bootstrap_members,
+                    replicas,
+                },
+            )
         }
         kind::DRAINING => Record::Draining(NodeId(k.u64()?)),
         kind::USER => Record::User(read_user(k.text()?.into_owned(), v)?),
@@ -226,8 +232,8 @@ fn read_queue<'a>(v: &mut Reader<'a>) -> Option<QueueValue<'a>> {
     let [durable, auto_delete, exclusive] = v.flags()?;
     let id = QueueId(v.u64()?);
     let place = match v.u8()? {
-        0 => Place::Shard(ShardId(v.u16()?)),
-        1 => Place::Node(NodeId(v.u64()?), Incarnation(v.u64()?)),
+        0 => QueueLocation::Shard(ShardId(v.u16()?)),
+        1 => QueueLocation::Node(NodeId(v.u64()?), Incarnation(v.u64()?)),
         _ => return None,
     };
     let exclusive = match exclusive {

@@ -1,14 +1,14 @@
 //! The key and the value of each kind of record.
 
 use warren_model::command::{
-    ApplyTo, ParameterKey, PasswordHashing, Permission, Place, Policy, TopicPermission, User,
-    UserLimit, VhostDetails, VhostLimit,
+    ApplyTo, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation, TopicPermission,
+    User, UserLimit, VhostDetails, VhostLimit,
 };
-use warren_model::{Level, NodeId, ShardId};
+use warren_model::{FeatureLevel, NodeId, ShardId};
 
 use super::{BindingKey, QueueValue, VERSION, kind};
 use crate::limits::Limits;
-use crate::members::{NodeRecord, Placed};
+use crate::members::{NodeRecord, PlacementRecord};
 
 pub(crate) fn cluster_key() -> Vec<u8> {
     vec![kind::CLUSTER]
@@ -35,7 +35,7 @@ pub(crate) fn level_key() -> Vec<u8> {
     vec![kind::LEVEL]
 }
 
-pub(crate) fn level_value(level: Level) -> Vec<u8> {
+pub(crate) fn level_value(level: FeatureLevel) -> Vec<u8> {
     vec![VERSION, level.0]
 }
 
@@ -72,9 +72,9 @@ pub(crate) fn placement_key(shard: ShardId) -> Vec<u8> {
     out
 }
 
-pub(crate) fn placement_value(placed: &Placed) -> Vec<u8> {
+pub(crate) fn placement_value(placed: &PlacementRecord) -> Vec<u8> {
     let mut out = vec![VERSION];
-    for nodes in [&placed.founders, &placed.replicas] {
+    for nodes in [&placed.bootstrap_members, &placed.replicas] {
         out.extend_from_slice(&(nodes.len() as u16).to_be_bytes());
         for node in nodes {
             out.extend_from_slice(&node.0.to_be_bytes());
@@ -160,11 +160,11 @@ pub(crate) fn queue_value(queue: &QueueValue<'_>) -> Vec<u8> {
     let mut out = vec![VERSION, flags];
     out.extend_from_slice(&queue.id.0.to_be_bytes());
     match queue.place {
-        Place::Shard(shard) => {
+        QueueLocation::Shard(shard) => {
             out.push(0);
             out.extend_from_slice(&shard.0.to_be_bytes());
         }
-        Place::Node(node, incarnation) => {
+        QueueLocation::Node(node, incarnation) => {
             out.push(1);
             out.extend_from_slice(&node.0.to_be_bytes());
             out.extend_from_slice(&incarnation.0.to_be_bytes());

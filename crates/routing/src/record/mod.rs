@@ -12,13 +12,13 @@ pub(crate) use encode::*;
 
 use std::borrow::Cow;
 use warren_model::command::{
-    ParameterKey, Permission, Place, Policy, TopicPermission, User, UserLimit, VhostDetails,
-    VhostLimit,
+    ParameterKey, Permission, Policy, QueueLocation, TopicPermission, User, UserLimit,
+    VhostDetails, VhostLimit,
 };
-use warren_model::{Level, NodeId, QueueId, SessionId, ShardId};
+use warren_model::{FeatureLevel, NodeId, QueueId, SessionId, ShardId};
 
 use crate::limits::Limits;
-use crate::members::{NodeRecord, Placed};
+use crate::members::{NodeRecord, PlacementRecord};
 
 /// The only version of the values so far.
 const VERSION: u8 = 1;
@@ -49,7 +49,7 @@ pub(crate) mod kind {
 
 /// Records that do not make a table: written by a newer release, damaged, or not a complete set.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BadTable {
+pub enum RoutingRecordError {
     /// The value's version is unknown.
     #[error(
         "routing record {key} has version {version}, this release knows version 1: it was written by a newer release"
@@ -62,7 +62,7 @@ pub enum BadTable {
     },
     /// The bytes are not those of any record.
     #[error("routing record {key} is damaged: {what}")]
-    Damaged {
+    Corrupt {
         /// The record's key, escaped.
         key: String,
         /// Its defect.
@@ -70,7 +70,7 @@ pub enum BadTable {
     },
     /// It refers to a definition that is not there, or stands there twice.
     #[error("routing record {key} does not fit the others: {what}")]
-    Unfit {
+    Inconsistent {
         /// The record's key, escaped.
         key: String,
         /// The item that is missing or doubled.
@@ -87,7 +87,7 @@ pub(crate) enum Record<'a> {
     Epoch(u64),
     Node(NodeRecord),
     Shard(ShardId, NodeId),
-    Placement(ShardId, Placed),
+    Placement(ShardId, PlacementRecord),
     User(User),
     Vhost(String),
     Permission(Permission),
@@ -117,13 +117,13 @@ pub(crate) enum Record<'a> {
     UserLimits(String, Limits<UserLimit>),
     VhostDetails(String, VhostDetails),
     Parameter(ParameterKey, String),
-    Level(Level),
+    Level(FeatureLevel),
 }
 
 #[derive(Clone, Copy)]
 pub(crate) struct QueueValue<'a> {
     pub id: QueueId,
-    pub place: Place,
+    pub place: QueueLocation,
     pub durable: bool,
     pub auto_delete: bool,
     pub exclusive: Option<SessionId>,

@@ -3,10 +3,12 @@
 #![allow(dead_code)]
 
 use std::collections::BTreeMap;
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, NodeUp, Place};
-use warren_model::{Command, Incarnation, NodeId, Outcome, Refusal, SessionId, ShardId};
+use warren_model::command::{
+    Binding, DeclareExchange, DeclareQueue, Destination, NodeUp, QueueLocation,
+};
+use warren_model::{Command, CommandOutcome, Incarnation, NodeId, Refusal, SessionId, ShardId};
 use warren_protocol::{OwnedTable, OwnedValue, Properties, Table as FieldTable};
-use warren_routing::{Applied, Event, Publish, Route, RouteError, Table};
+use warren_routing::{ApplyOutput, Publish, Route, RouteError, Table, TableEvent};
 
 /// The usual client.
 pub const ME: SessionId = session(1, 1);
@@ -21,11 +23,11 @@ pub const fn session(node: u64, number: u64) -> SessionId {
     }
 }
 
-pub struct World {
+pub struct TableFixture {
     pub table: Table,
     /// The contents of a storage that follows the changes.
     pub mirror: BTreeMap<Vec<u8>, Vec<u8>>,
-    pub events: Vec<Event>,
+    pub events: Vec<TableEvent>,
 }
 
 /// Arguments from pairs.
@@ -88,7 +90,7 @@ pub fn queue(name: &str) -> DeclareQueue {
         server_named: false,
         arguments: Vec::new(),
         session: ME,
-        place: Place::Shard(ShardId(0)),
+        location: QueueLocation::Shard(ShardId(0)),
     }
 }
 
@@ -127,23 +129,23 @@ pub fn delete_exchange(name: &str) -> Command {
     }
 }
 
-impl World {
+impl TableFixture {
     pub fn new() -> Self {
         let mut world = Self {
             table: Table::new(),
             mirror: BTreeMap::new(),
             events: Vec::new(),
         };
-        world.done(Command::FoundCluster {
+        world.run_ok(Command::BootstrapCluster {
             cluster: 7,
             shards: 8,
         });
-        world.done(node_up(1, 1));
+        world.run_ok(node_up(1, 1));
         world
     }
 
-    pub fn run(&mut self, command: Command) -> Outcome {
-        let mut applied = Applied::default();
+    pub fn run(&mut self, command: Command) -> CommandOutcome {
+        let mut applied = ApplyOutput::default();
         let index = self.table.index() + 1;
         let outcome = self.table.apply(index, &[command], &mut applied).remove(0);
         for change in applied.changes {
@@ -156,14 +158,14 @@ impl World {
         outcome
     }
 
-    pub fn done(&mut self, command: Command) {
-        assert_eq!(self.run(command), Outcome::Done);
+    pub fn run_ok(&mut self, command: Command) {
+        assert_eq!(self.run(command), CommandOutcome::Done);
     }
 
-    pub fn refused(&mut self, command: Command) -> Refusal {
+    pub fn run_refused(&mut self, command: Command) -> Refusal {
         let before = self.table.digest();
         let outcome = self.run(command);
-        let Outcome::Refused(refusal) = outcome else {
+        let CommandOutcome::Refused(refusal) = outcome else {
             panic!("{outcome:?}");
         };
         assert_eq!(
@@ -176,14 +178,14 @@ impl World {
     }
 
     pub fn exchange(&mut self, name: &str, kind: &str) -> &mut Self {
-        self.done(Command::DeclareExchange(exchange(name, kind)));
+        self.run_ok(Command::DeclareExchange(exchange(name, kind)));
         self
     }
 
     pub fn queue(&mut self, name: &str) -> &mut Self {
         let outcome = self.run(Command::DeclareQueue(queue(name)));
         assert!(
-            matches!(outcome, Outcome::Queue { created: true, .. }),
+            matches!(outcome, CommandOutcome::Queue { created: true, .. }),
             "{outcome:?}"
         );
         self
@@ -197,19 +199,19 @@ impl World {
     }
 
     pub fn bind(&mut self, source: &str, key: &str, queue: &str) -> &mut Self {
-        self.done(Command::Bind(binding(source, key, queue)));
+        self.run_ok(Command::Bind(binding(source, key, queue)));
         self
     }
 
     pub fn bind_with(&mut self, source: &str, key: &str, queue: &str, arguments: Vec<u8>) {
-        self.done(Command::Bind(Binding {
+        self.run_ok(Command::Bind(Binding {
             arguments,
             ..binding(source, key, queue)
         }));
     }
 
     pub fn bind_exchange(&mut self, source: &str, key: &str, exchange: &str) -> &mut Self {
-        self.done(Command::Bind(exchange_binding(source, key, exchange)));
+        self.run_ok(Command::Bind(exchange_binding(source, key, exchange)));
         self
     }
 
@@ -274,7 +276,7 @@ impl World {
     }
 
     /// The table, its records, the mirror of its changes and a table restored from them are all the same.
-    pub fn check(&self) {
+    pub fn assert_consistent(&self) {
         let records: Vec<_> = self.table.records().collect();
         assert!(
             records.windows(2).all(|pair| pair[0].0 < pair[1].0),

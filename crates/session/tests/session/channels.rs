@@ -4,10 +4,10 @@ use crate::peer::{Call, M, Peer, close_channel, consume, frame, publish, short};
 use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::Method;
-use warren_session::{Phase, Reply, Request};
+use warren_session::{HostReply, HostRequest, Phase};
 
 #[test]
-fn all_that_follows_a_bad_publish_is_ignored_until_the_close_is_done() {
+fn frames_after_refused_publish_are_ignored_until_close_completes() {
     let mut peer = Peer::open();
     peer.open_channel(2);
     let other = peer.consume(2, "other", false);
@@ -55,7 +55,10 @@ fn all_that_follows_a_bad_publish_is_ignored_until_the_close_is_done() {
     );
     assert_eq!(
         calls[calls.len() - 2..],
-        [Call::Release(consumer), Call::Request(1, Request::Fence)]
+        [
+            Call::Release(consumer),
+            Call::Request(1, HostRequest::Fence)
+        ]
     );
     peer.session.flush_confirms();
     peer.deliver(consumer, 1, false);
@@ -103,7 +106,7 @@ fn all_that_follows_a_bad_publish_is_ignored_until_the_close_is_done() {
 }
 
 #[test]
-fn after_close_ok_the_channel_must_be_opened() {
+fn frame_on_closed_channel_closes_connection() {
     for last in [
         publish(1, "x", "k", false, b"b"),
         frame(1, consume("t", false)),
@@ -126,7 +129,7 @@ fn after_close_ok_the_channel_must_be_opened() {
 }
 
 #[test]
-fn outcomes_of_a_closed_channel_confirm_nothing_on_the_next_of_its_number() {
+fn late_outcomes_do_not_confirm_on_reopened_channel() {
     let mut peer = Peer::open();
     let select = wire::ConfirmSelect { no_wait: true };
     peer.method(1, select);
@@ -176,7 +179,7 @@ fn sequences(peer: &mut Peer) -> Vec<u64> {
 }
 
 #[test]
-fn confirms_that_are_due_go_before_either_kind_of_close() {
+fn due_confirms_precede_close_and_close_ok() {
     let ack = M(
         1,
         wire::BasicAck {
@@ -208,7 +211,7 @@ fn confirms_that_are_due_go_before_either_kind_of_close() {
 }
 
 #[test]
-fn a_refused_request_closes_the_channel_and_its_backlog_is_ignored() {
+fn refused_request_closes_channel_and_ignores_backlog() {
     let mut peer = Peer::open();
     peer.method(
         1,
@@ -233,7 +236,7 @@ fn a_refused_request_closes_the_channel_and_its_backlog_is_ignored() {
     peer.expect(&[]);
     peer.calls();
     // A pipelined close-ok answers a close that the client cannot have seen; the order of things is what counts here.
-    peer.answer(Reply::Refused(Refusal::precondition_failed(
+    peer.reply(HostReply::Refused(Refusal::precondition_failed(
         "exchange 'x1' in vhost '/' in use",
     )));
     peer.expect(&[
@@ -252,7 +255,7 @@ fn a_refused_request_closes_the_channel_and_its_backlog_is_ignored() {
 }
 
 #[test]
-fn a_refusal_that_is_the_connections_closes_that() {
+fn refusal_with_hard_error_closes_connection() {
     let mut peer = Peer::open();
     peer.open_channel(2);
     peer.method(
@@ -264,7 +267,7 @@ fn a_refusal_that_is_the_connections_closes_that() {
         },
     );
     peer.method(1, wire::BasicQos::default());
-    peer.answer(Reply::Refused(Refusal::new(
+    peer.reply(HostReply::Refused(Refusal::new(
         503,
         "unknown exchange type 'odd'",
     )));
@@ -277,7 +280,7 @@ fn a_refusal_that_is_the_connections_closes_that() {
 }
 
 #[test]
-fn an_answer_after_the_close_is_nobodys() {
+fn stale_and_unknown_replies_are_ignored() {
     let mut peer = Peer::open();
     peer.method(
         1,
@@ -288,16 +291,18 @@ fn an_answer_after_the_close_is_nobodys() {
     );
     peer.method(2, Method::ChannelOpen);
     peer.session.out().clear();
-    let (channel, id, _) = peer.host.asked.pop_front().unwrap();
+    let (channel, id, _) = peer.host.pending.pop_front().unwrap();
     peer.session
-        .reply(channel, id + 1, Reply::Counted(3), &mut peer.host);
-    peer.session.reply(2, id, Reply::Counted(3), &mut peer.host);
-    peer.session.reply(9, id, Reply::Counted(3), &mut peer.host);
+        .reply(channel, id + 1, HostReply::MessageCount(3), &mut peer.host);
+    peer.session
+        .reply(2, id, HostReply::MessageCount(3), &mut peer.host);
+    peer.session
+        .reply(9, id, HostReply::MessageCount(3), &mut peer.host);
     peer.expect(&[]);
     peer.session
-        .reply(channel, id, Reply::Counted(3), &mut peer.host);
+        .reply(channel, id, HostReply::MessageCount(3), &mut peer.host);
     peer.session
-        .reply(channel, id, Reply::Counted(3), &mut peer.host);
+        .reply(channel, id, HostReply::MessageCount(3), &mut peer.host);
     peer.expect(&[M(1, wire::QueuePurgeOk { message_count: 3 }.into())]);
     peer.method(
         1,
@@ -308,12 +313,12 @@ fn an_answer_after_the_close_is_nobodys() {
     );
     peer.session.force_close("now", &mut peer.host);
     peer.session.out().clear();
-    peer.answer(Reply::Counted(1));
+    peer.reply(HostReply::MessageCount(1));
     peer.expect(&[]);
 }
 
 #[test]
-fn methods_that_close_the_connection() {
+fn invalid_methods_close_connection() {
     let text = |t: &'static str| t;
     for (method, code, text) in [
         (
@@ -398,7 +403,7 @@ fn methods_that_close_the_connection() {
         peer.method(1, method);
         peer.expect_connection_close(code, text, method.class_method());
     }
-    for (then, text) in [
+    for (next_frame, text) in [
         (
             &[1, 0, 1, 0, 0, 0, 4, 0, 20, 0, 10, 0xce][..],
             "UNEXPECTED_FRAME - expected content header for class 60, got non content header frame instead",
@@ -416,12 +421,12 @@ fn methods_that_close_the_connection() {
                 ..Default::default()
             },
         );
-        peer.send(then);
+        peer.send(next_frame);
         let out = std::mem::take(peer.session.out());
-        let said = crate::peer::frames(&out);
+        let written = crate::peer::frames(&out);
         assert!(
-            matches!(&said[..], [M(0, Method::ConnectionClose(c))] if c.reply_code == 505 && c.reply_text == short(text)),
-            "{said:?}"
+            matches!(&written[..], [M(0, Method::ConnectionClose(c))] if c.reply_code == 505 && c.reply_text == short(text)),
+            "{written:?}"
         );
     }
     let mut peer = Peer::open();
@@ -434,7 +439,7 @@ fn methods_that_close_the_connection() {
 }
 
 #[test]
-fn small_answers() {
+fn trivial_methods_get_immediate_replies() {
     let mut peer = Peer::open();
     peer.method(1, wire::AccessRequest::default());
     peer.method(1, wire::ChannelFlow { active: true });
@@ -468,7 +473,7 @@ fn small_answers() {
 }
 
 #[test]
-fn a_channel_too_many_closes_the_connection_and_closed_ones_do_not_count() {
+fn exceeding_open_channel_limit_closes_connection() {
     let mut peer = Peer::open();
     peer.host.channels_max = Some(2);
     peer.open_channel(2);

@@ -7,14 +7,14 @@ use crate::peer::{
 use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::{Method, PROTOCOL_HEADER};
-use warren_session::{Got, Limits, Phase, Reply, Request};
+use warren_session::{GetDelivery, HostReply, HostRequest, Limits, Phase};
 
 const NOT_FOUND: &str = "NOT_FOUND - no exchange 'missing' in vhost '/'";
 
 /// A peer whose channel 1 has one consumer that holds a message, and whose queues are slow to hear of a close.
 fn with_consumer() -> (Peer, u32) {
     let mut peer = Peer::open();
-    peer.host.hold_fences = true;
+    peer.host.manual_fences = true;
     let consumer = peer.consume(1, "t", false);
     peer.deliver(consumer, 11, false);
     peer.session.out().clear();
@@ -80,14 +80,17 @@ fn expect_reopens(peer: &mut Peer, before: u32) {
 }
 
 #[test]
-fn close_ok_waits_until_the_queues_know() {
+fn channel_close_ok_waits_for_fence() {
     let (mut peer, consumer) = with_consumer();
     peer.open_channel(2);
     let other = peer.consume(2, "other", false);
     peer.method(1, bye());
     assert_eq!(
         peer.calls(),
-        [Call::Release(consumer), Call::Request(1, Request::Fence)]
+        [
+            Call::Release(consumer),
+            Call::Request(1, HostRequest::Fence)
+        ]
     );
 
     peer.send(&noise());
@@ -95,7 +98,7 @@ fn close_ok_waits_until_the_queues_know() {
     peer.method(1, bye());
     peer.method(1, Method::ChannelCloseOk);
     peer.deliver(consumer, 12, false);
-    peer.session.cancelled(consumer, &mut peer.host);
+    peer.session.cancel_consumer(consumer, &mut peer.host);
     assert_eq!(
         (peer.calls(), peer.unread(), peer.session.has_backlog()),
         (vec![], 0, false)
@@ -114,18 +117,19 @@ fn close_ok_waits_until_the_queues_know() {
     peer.session.out().clear();
 
     // An answer to something else is not the fence's.
-    let (channel, id, request) = peer.host.asked.pop_front().unwrap();
+    let (channel, id, request) = peer.host.pending.pop_front().unwrap();
     assert_eq!(
-        (channel, request, peer.host.asked.len()),
-        (1, Request::Fence, 0)
+        (channel, request, peer.host.pending.len()),
+        (1, HostRequest::Fence, 0)
     );
-    peer.session.reply(1, id + 1, Reply::Done, &mut peer.host);
-    peer.session.reply(2, id, Reply::Done, &mut peer.host);
-    peer.session.reply(0, id, Reply::Done, &mut peer.host);
+    peer.session
+        .reply(1, id + 1, HostReply::Done, &mut peer.host);
+    peer.session.reply(2, id, HostReply::Done, &mut peer.host);
+    peer.session.reply(0, id, HostReply::Done, &mut peer.host);
     peer.expect(&[]);
-    peer.session.reply(1, id, Reply::Done, &mut peer.host);
+    peer.session.reply(1, id, HostReply::Done, &mut peer.host);
     peer.expect(&[M(1, Method::ChannelCloseOk)]);
-    peer.session.reply(1, id, Reply::Done, &mut peer.host);
+    peer.session.reply(1, id, HostReply::Done, &mut peer.host);
     peer.expect(&[]);
     assert_eq!(
         (peer.session.channel_count(), peer.session.phase()),
@@ -135,19 +139,19 @@ fn close_ok_waits_until_the_queues_know() {
 }
 
 #[test]
-fn the_servers_close_waits_until_the_queues_know() {
+fn server_channel_close_waits_for_fence() {
     let (mut peer, consumer) = with_consumer();
     peer.send(&publish(1, "missing", "k", false, b""));
     peer.send(&noise());
     assert!(
-        matches!(&peer.calls()[..], [Call::Publish { .. }, Call::Release(c), Call::Request(1, Request::Fence)] if *c == consumer)
+        matches!(&peer.calls()[..], [Call::Publish { .. }, Call::Release(c), Call::Request(1, HostRequest::Fence)] if *c == consumer)
     );
     peer.deliver(consumer, 12, false);
     // The client cannot have seen the close: this is not the answer to it.
     peer.method(1, Method::ChannelCloseOk);
     peer.send(&noise());
     peer.expect(&[]);
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect_channel_close(1, 404, NOT_FOUND, (60, 40));
     // Nor has the close-ok of before ended it.
     peer.send(&noise());
@@ -159,7 +163,7 @@ fn the_servers_close_waits_until_the_queues_know() {
 }
 
 #[test]
-fn a_close_that_crosses_the_servers_is_answered_behind_it() {
+fn crossed_close_gets_close_ok_after_server_close() {
     for early_close_ok in [false, true] {
         let (mut peer, consumer) = with_consumer();
         peer.send(&publish(1, "missing", "k", false, b""));
@@ -170,7 +174,7 @@ fn a_close_that_crosses_the_servers_is_answered_behind_it() {
         }
         peer.send(&noise());
         peer.expect(&[]);
-        peer.answer(Reply::Done);
+        peer.reply(HostReply::Done);
         peer.expect(&[
             M(1, close_channel(404, NOT_FOUND, (60, 40))),
             M(1, Method::ChannelCloseOk),
@@ -184,7 +188,7 @@ fn a_close_that_crosses_the_servers_is_answered_behind_it() {
     // After it, as without any consumer.
     let (mut peer, consumer) = with_consumer();
     peer.send(&publish(1, "missing", "k", false, b""));
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect_channel_close(1, 404, NOT_FOUND, (60, 40));
     peer.method(1, bye());
     peer.expect(&[M(1, Method::ChannelCloseOk)]);
@@ -193,7 +197,7 @@ fn a_close_that_crosses_the_servers_is_answered_behind_it() {
 }
 
 #[test]
-fn confirms_that_are_due_do_not_wait_and_later_outcomes_are_nobodys() {
+fn close_flushes_due_confirms_and_ignores_later_outcomes() {
     for fault in [false, true] {
         let (mut peer, consumer) = with_consumer();
         peer.method(1, wire::ConfirmSelect { no_wait: true });
@@ -215,7 +219,7 @@ fn confirms_that_are_due_do_not_wait_and_later_outcomes_are_nobodys() {
         peer.session.confirm(1, 2, true);
         peer.session.flush_confirms();
         peer.expect(&[]);
-        peer.answer(Reply::Done);
+        peer.reply(HostReply::Done);
         if fault {
             peer.method(1, Method::ChannelCloseOk);
         }
@@ -250,9 +254,9 @@ fn confirms_that_are_due_do_not_wait_and_later_outcomes_are_nobodys() {
 }
 
 #[test]
-fn messages_that_were_got_are_waited_for_too() {
+fn close_after_get_waits_for_fence() {
     let mut peer = Peer::open();
-    peer.host.hold_fences = true;
+    peer.host.manual_fences = true;
     peer.method(
         1,
         wire::BasicGet {
@@ -260,11 +264,11 @@ fn messages_that_were_got_are_waited_for_too() {
             no_ack: false,
         },
     );
-    let (_, id, _) = peer.host.asked.pop_front().unwrap();
-    peer.session.got(
+    let (_, id, _) = peer.host.pending.pop_front().unwrap();
+    peer.session.deliver_get(
         1,
         id,
-        &Got {
+        &GetDelivery {
             position: 3,
             redelivered: false,
             remaining: 0,
@@ -279,12 +283,12 @@ fn messages_that_were_got_are_waited_for_too() {
     ));
     peer.method(1, bye());
     peer.expect(&[]);
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect(&[M(1, Method::ChannelCloseOk)]);
 }
 
 #[test]
-fn a_channel_that_holds_nothing_closes_at_once() {
+fn channel_without_consumers_closes_immediately() {
     let (mut peer, _) = with_consumer();
     peer.open_channel(2);
     peer.calls();
@@ -293,11 +297,11 @@ fn a_channel_that_holds_nothing_closes_at_once() {
     peer.open_channel(2);
     peer.send(&publish(2, "missing", "k", false, b""));
     peer.expect_channel_close(2, 404, NOT_FOUND, (60, 40));
-    assert!(matches!(peer.calls()[..], [Call::Publish { .. }]) && peer.host.asked.is_empty());
+    assert!(matches!(peer.calls()[..], [Call::Publish { .. }]) && peer.host.pending.is_empty());
 }
 
 #[test]
-fn a_refusal_waits_too_and_what_came_behind_the_request_is_ignored() {
+fn refused_request_waits_for_fence_and_ignores_backlog() {
     let (mut peer, consumer) = with_consumer();
     peer.method(
         1,
@@ -311,16 +315,19 @@ fn a_refusal_waits_too_and_what_came_behind_the_request_is_ignored() {
     peer.method(1, Method::ChannelCloseOk);
     peer.method(1, bye());
     peer.calls();
-    peer.answer(Reply::Refused(Refusal::precondition_failed(
+    peer.reply(HostReply::Refused(Refusal::precondition_failed(
         "exchange 'x1' in vhost '/' in use",
     )));
     assert_eq!(
         peer.calls(),
-        [Call::Release(consumer), Call::Request(1, Request::Fence)]
+        [
+            Call::Release(consumer),
+            Call::Request(1, HostRequest::Fence)
+        ]
     );
     assert!(!peer.session.has_backlog());
     peer.expect(&[]);
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     let close = close_channel(
         406,
         "PRECONDITION_FAILED - exchange 'x1' in vhost '/' in use",
@@ -332,7 +339,7 @@ fn a_refusal_waits_too_and_what_came_behind_the_request_is_ignored() {
 }
 
 #[test]
-fn a_close_behind_a_request_waits_for_both() {
+fn close_after_pending_request_waits_for_reply_and_fence() {
     let (mut peer, consumer) = with_consumer();
     peer.method(
         1,
@@ -345,20 +352,23 @@ fn a_close_behind_a_request_waits_for_both() {
     peer.send(&noise());
     assert!(peer.session.has_backlog());
     peer.calls();
-    peer.answer(Reply::Counted(3));
+    peer.reply(HostReply::MessageCount(3));
     peer.expect(&[M(1, wire::QueuePurgeOk { message_count: 3 }.into())]);
     assert_eq!(
         peer.calls(),
-        [Call::Release(consumer), Call::Request(1, Request::Fence)]
+        [
+            Call::Release(consumer),
+            Call::Request(1, HostRequest::Fence)
+        ]
     );
     assert!(!peer.session.has_backlog());
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect(&[M(1, Method::ChannelCloseOk)]);
     expect_reopens(&mut peer, consumer);
 }
 
 #[test]
-fn the_connections_close_ok_waits_and_nothing_counts_meanwhile() {
+fn connection_close_ok_waits_for_fence_and_ignores_other_events() {
     let (mut peer, consumer) = with_consumer();
     peer.open_channel(2);
     let other = peer.consume(2, "other", false);
@@ -387,7 +397,7 @@ fn the_connections_close_ok_waits_and_nothing_counts_meanwhile() {
     )]);
     assert_eq!(
         peer.calls(),
-        [Call::Release(other), Call::Request(0, Request::Fence)]
+        [Call::Release(other), Call::Request(0, HostRequest::Fence)]
     );
     assert_eq!(
         (
@@ -410,11 +420,12 @@ fn the_connections_close_ok_waits_and_nothing_counts_meanwhile() {
     peer.deliver(consumer, 12, false);
     peer.deliver(other, 13, false);
     // Channel 1's fence and channel 2's purge.
-    peer.answer(Reply::Done);
-    peer.answer(Reply::Counted(2));
-    let (channel, id, _) = peer.host.asked.pop_front().unwrap();
-    peer.session.reply(0, id - 1, Reply::Done, &mut peer.host);
-    peer.session.reply(1, id, Reply::Done, &mut peer.host);
+    peer.reply(HostReply::Done);
+    peer.reply(HostReply::MessageCount(2));
+    let (channel, id, _) = peer.host.pending.pop_front().unwrap();
+    peer.session
+        .reply(0, id - 1, HostReply::Done, &mut peer.host);
+    peer.session.reply(1, id, HostReply::Done, &mut peer.host);
     peer.expect(&[]);
     assert_eq!(
         (peer.session.phase(), peer.unread(), peer.calls()),
@@ -424,32 +435,34 @@ fn the_connections_close_ok_waits_and_nothing_counts_meanwhile() {
     peer.session.heartbeat();
     peer.expect(&[crate::peer::Beat]);
 
-    peer.session.reply(channel, id, Reply::Done, &mut peer.host);
-    peer.session.reply(channel, id, Reply::Done, &mut peer.host);
+    peer.session
+        .reply(channel, id, HostReply::Done, &mut peer.host);
+    peer.session
+        .reply(channel, id, HostReply::Done, &mut peer.host);
     peer.send(&close);
     peer.expect(&[M(0, Method::ConnectionCloseOk)]);
     assert_eq!(
-        (peer.session.phase(), peer.host.asked.len()),
+        (peer.session.phase(), peer.host.pending.len()),
         (Phase::Closed, 0)
     );
 }
 
 #[test]
-fn a_connection_that_holds_nothing_may_still_have_queues_of_its_own() {
+fn connection_without_consumers_still_fences_for_exclusive_queues() {
     let mut peer = Peer::open();
-    peer.host.hold_fences = true;
+    peer.host.manual_fences = true;
     peer.method(0, close_connection(200, "bye", (0, 0)));
     peer.expect(&[]);
     assert_eq!(
         (peer.session.phase(), peer.calls()),
-        (Phase::Ending, vec![Call::Request(0, Request::Fence)])
+        (Phase::Ending, vec![Call::Request(0, HostRequest::Fence)])
     );
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect(&[M(0, Method::ConnectionCloseOk)]);
 
     // During the handshake it has none.
     let mut peer = Peer::accepted(Limits::default());
-    peer.host.hold_fences = true;
+    peer.host.manual_fences = true;
     peer.send(&PROTOCOL_HEADER);
     peer.session.out().clear();
     peer.method(0, close_connection(200, "bye", (0, 0)));
@@ -461,12 +474,12 @@ fn a_connection_that_holds_nothing_may_still_have_queues_of_its_own() {
 }
 
 #[test]
-fn the_servers_connection_close_waits_for_no_channel() {
+fn server_connection_close_does_not_wait_for_channels() {
     let (mut peer, consumer) = with_consumer();
     peer.send(&publish(1, "missing", "k", false, b""));
     peer.session.force_close("going down", &mut peer.host);
     peer.expect_connection_close(320, "CONNECTION_FORCED - going down", (0, 0));
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect(&[]);
     assert_eq!(
         peer.calls()
@@ -480,13 +493,13 @@ fn the_servers_connection_close_waits_for_no_channel() {
 }
 
 #[test]
-fn a_session_ends_with_its_user_and_its_virtual_host() {
-    for what in ["user", "vhost"] {
+fn deleting_user_or_vhost_closes_connection() {
+    for deleted in ["user", "vhost"] {
         let (mut peer, consumer) = with_consumer();
         peer.session.user_deleted("another", &mut peer.host);
         peer.session.vhost_deleted("another", &mut peer.host);
         assert_eq!(peer.session.phase(), Phase::Running);
-        let text = if what == "user" {
+        let text = if deleted == "user" {
             peer.session.user_deleted("guest", &mut peer.host);
             "CONNECTION_FORCED - user 'guest' is deleted"
         } else {
@@ -503,8 +516,8 @@ fn a_session_ends_with_its_user_and_its_virtual_host() {
 }
 
 #[test]
-fn who_is_deleted_while_logging_in_does_not_get_in() {
-    let begun = |response: &[u8]| {
+fn user_deleted_during_handshake_is_refused() {
+    let start_login = |response: &[u8]| {
         let mut peer = Peer::accepted(Limits::default());
         peer.send(&PROTOCOL_HEADER);
         peer.session.out().clear();
@@ -512,19 +525,19 @@ fn who_is_deleted_while_logging_in_does_not_get_in() {
         peer.send(&start_ok("PLAIN", response, &capabilities));
         peer
     };
-    let mut peer = begun(b"\0guest\0secret");
+    let mut peer = start_login(b"\0guest\0secret");
     assert_eq!(peer.session.phase(), Phase::TuneOk);
     peer.session.out().clear();
     peer.session.user_deleted("guest", &mut peer.host);
     let text = "CONNECTION_FORCED - user 'guest' is deleted";
     peer.expect_connection_close(320, text, (0, 0));
 
-    let mut peer = begun(b"\0slow\0secret");
+    let mut peer = start_login(b"\0slow\0secret");
     assert_eq!(peer.session.phase(), Phase::Login);
     peer.session.user_deleted("slow", &mut peer.host);
     let text = "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. For details see the broker logfile.";
     peer.expect_connection_close(403, text, (0, 0));
     // The verdict on the password comes too late.
-    peer.session.login_checked(Ok(()), &mut peer.host);
+    peer.session.complete_login(Ok(()), &mut peer.host);
     assert_eq!(peer.session.phase(), Phase::Closing);
 }

@@ -84,14 +84,14 @@ fn run(pieces: &[&[u8]]) -> (Vec<Call>, Vec<u8>) {
     let mut peer = Peer::accepted(Limits::default());
     for piece in pieces {
         peer.send(piece);
-        peer.answer_all();
+        peer.reply_all();
     }
     assert_eq!(peer.unread(), 0);
     (peer.calls(), std::mem::take(peer.session.out()))
 }
 
 #[test]
-fn a_cut_at_any_byte_changes_nothing() {
+fn splitting_input_at_any_byte_gives_identical_results() {
     let parts = script();
     let whole = run(&parts.each_ref().map(Vec::as_slice));
     assert!(whole.0.len() > 15, "{:?}", whole.0);
@@ -108,7 +108,7 @@ fn a_cut_at_any_byte_changes_nothing() {
 }
 
 /// A publish, good or bad, on one of three channels.
-struct Sent {
+struct TestPublish {
     channel: u16,
     exchange: &'static str,
     key: &'static [u8],
@@ -118,10 +118,10 @@ struct Sent {
     body: Vec<u8>,
 }
 
-fn some_publishes(rng: &mut Rng) -> Vec<Sent> {
+fn random_publishes(rng: &mut Rng) -> Vec<TestPublish> {
     let rare = |rng: &mut Rng| rng.one_in(12);
     (0..40)
-        .map(|_| Sent {
+        .map(|_| TestPublish {
             channel: 1 + rng.below(3) as u16,
             exchange: if rare(rng) {
                 ["missing", "internal", "down"][rng.below(3)]
@@ -160,7 +160,7 @@ fn some_publishes(rng: &mut Rng) -> Vec<Sent> {
         .collect()
 }
 
-fn encode(sent: &Sent, piece: impl FnMut() -> usize) -> Vec<u8> {
+fn encode(sent: &TestPublish, piece: impl FnMut() -> usize) -> Vec<u8> {
     let routing_key = wire::ShortStr::new(sent.key).unwrap();
     let method = BasicPublish {
         exchange: short(sent.exchange),
@@ -177,12 +177,12 @@ fn publish_all(reads: &[&[u8]], hold_once: BTreeSet<usize>) -> (Vec<Call>, Vec<u
         peer.open_channel(channel);
         peer.method(channel, wire::ConfirmSelect { no_wait: true });
     }
-    peer.host.hold_once = hold_once;
+    peer.host.defer_once = hold_once;
     for read in reads {
         peer.send(read);
         // Held ones come again when the host is asked anew.
-        while peer.unread() > 0 && peer.host.held > 0 {
-            peer.host.held = 0;
+        while peer.unread() > 0 && peer.host.deferred > 0 {
+            peer.host.deferred = 0;
             peer.session.resume(&mut peer.host);
             peer.send(&[]);
         }
@@ -193,11 +193,11 @@ fn publish_all(reads: &[&[u8]], hold_once: BTreeSet<usize>) -> (Vec<Call>, Vec<u
 }
 
 #[test]
-fn whole_publishes_and_those_in_pieces_come_to_the_same() {
+fn fast_path_and_fragmented_publishes_give_identical_results() {
     let mut taken = 0;
     for seed in 0..400 {
         let mut rng = Rng(seed);
-        let sent = some_publishes(&mut rng);
+        let sent = random_publishes(&mut rng);
         let whole: Vec<u8> = sent.iter().flat_map(|s| encode(s, || usize::MAX)).collect();
         let expected = publish_all(&[&whole], BTreeSet::new());
         taken += expected.0.len();
@@ -222,7 +222,7 @@ fn whole_publishes_and_those_in_pieces_come_to_the_same() {
 }
 
 #[test]
-fn bytes_after_open_may_come_with_it() {
+fn frames_pipelined_with_handshake_are_processed() {
     let mut bytes = opening(&[], 4096);
     bytes.extend(frame(1, Method::ChannelOpen));
     bytes.extend(publish(1, "x", "k", false, b"b"));

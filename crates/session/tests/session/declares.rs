@@ -6,13 +6,13 @@ use warren_model::Command;
 use warren_model::command::{Binding, DeclareQueue, Destination};
 use warren_protocol as wire;
 use warren_protocol::{Method, QueueBind, QueueDeclare};
-use warren_session::{Reply, Request};
+use warren_session::{HostReply, HostRequest};
 
 #[test]
-fn an_empty_name_is_the_last_declared_queue() {
+fn empty_name_refers_to_last_declared_queue() {
     let bound = |peer: &mut Peer| -> (Destination, Vec<u8>) {
-        let (_, _, request) = peer.host.asked.back().unwrap();
-        let Request::Propose(
+        let (_, _, request) = peer.host.pending.back().unwrap();
+        let HostRequest::Propose(
             Command::Bind(Binding {
                 destination, key, ..
             })
@@ -24,13 +24,13 @@ fn an_empty_name_is_the_last_declared_queue() {
             panic!("{request:?}")
         };
         let found = (destination.clone(), key.clone());
-        peer.answer_all();
+        peer.reply_all();
         found
     };
     let queue = |name: &str| Destination::Queue(name.into());
     let mut peer = Peer::open();
     peer.method(1, declare("a"));
-    peer.answer_all();
+    peer.reply_all();
     for (name, key, expected) in [
         ("", "", ("a", "a")),
         ("", "k2", ("a", "k2")),
@@ -57,22 +57,22 @@ fn an_empty_name_is_the_last_declared_queue() {
             ..declare("q2")
         },
     );
-    peer.answer_all();
+    peer.reply_all();
     peer.method(1, bind("", ""));
     assert_eq!(bound(&mut peer), (queue("q2"), b"q2".to_vec()));
     peer.session.out().clear();
     peer.method(1, declare(""));
-    let Request::Propose(Command::DeclareQueue(DeclareQueue {
+    let HostRequest::Propose(Command::DeclareQueue(DeclareQueue {
         name,
         server_named: true,
         ..
-    })) = &peer.host.asked[0].2
+    })) = &peer.host.pending[0].2
     else {
         panic!()
     };
     let name = name.clone();
     assert!(name.starts_with("amq.gen-") && name.len() == 30, "{name}");
-    peer.answer_all();
+    peer.reply_all();
     peer.expect(&[M(1, declare_ok(&name, 0, 0))]);
     peer.method(1, bind("", "k"));
     assert_eq!(bound(&mut peer).0, queue(&name));
@@ -83,10 +83,10 @@ fn an_empty_name_is_the_last_declared_queue() {
 }
 
 #[test]
-fn a_declare_renews_a_queue_that_expires_or_makes_it_anew() {
+fn declare_renews_or_recreates_expiring_queue() {
     let mut peer = Peer::open();
     peer.host.queues_expire = true;
-    let deleted = || Reply::Refused(warren_model::Refusal::deleted_meanwhile());
+    let deleted = || HostReply::Refused(warren_model::Refusal::queue_deleted());
     for (no_wait, name, id) in [(true, "q2", 2), (false, "q1", 1)] {
         peer.method(
             1,
@@ -95,10 +95,10 @@ fn a_declare_renews_a_queue_that_expires_or_makes_it_anew() {
                 ..declare(name)
             },
         );
-        assert_eq!(peer.host.asked[0].2, Request::Count(queue_ref(id)));
-        peer.answer(deleted());
-        assert!(matches!(peer.host.asked[0].2, Request::Propose(_)));
-        peer.answer_all();
+        assert_eq!(peer.host.pending[0].2, HostRequest::Count(queue_ref(id)));
+        peer.reply(deleted());
+        assert!(matches!(peer.host.pending[0].2, HostRequest::Propose(_)));
+        peer.reply_all();
     }
     peer.expect(&[M(1, declare_ok("q1", 0, 0))]);
     peer.method(
@@ -109,13 +109,13 @@ fn a_declare_renews_a_queue_that_expires_or_makes_it_anew() {
             ..declare("q1")
         },
     );
-    peer.answer(deleted());
+    peer.reply(deleted());
     let text = "NOT_FOUND - the queue was deleted meanwhile";
     peer.expect_channel_close(1, 404, text, (50, 10));
 }
 
 #[test]
-fn declares_of_what_is_there() {
+fn local_table_resolves_redeclares_and_refusals() {
     let mut peer = Peer::open();
     for (declare, request) in [
         (
@@ -123,9 +123,9 @@ fn declares_of_what_is_there() {
                 passive: true,
                 ..declare("q1")
             },
-            Some(Request::Count(queue_ref(1))),
+            Some(HostRequest::Count(queue_ref(1))),
         ),
-        (declare("q2"), Some(Request::Count(queue_ref(2)))),
+        (declare("q2"), Some(HostRequest::Count(queue_ref(2)))),
         (
             QueueDeclare {
                 passive: true,
@@ -143,8 +143,11 @@ fn declares_of_what_is_there() {
         ),
     ] {
         peer.method(1, declare);
-        assert_eq!(peer.host.asked.front().map(|(_, _, r)| r), request.as_ref());
-        peer.answer_all();
+        assert_eq!(
+            peer.host.pending.front().map(|(_, _, r)| r),
+            request.as_ref()
+        );
+        peer.reply_all();
         let name = String::from_utf8(declare.queue.as_bytes().to_vec()).unwrap();
         peer.expect(
             if request.is_some() {
@@ -188,7 +191,7 @@ fn declares_of_what_is_there() {
             ..Default::default()
         },
     );
-    peer.answer_all();
+    peer.reply_all();
     peer.method(
         1,
         wire::QueuePurge {
@@ -196,7 +199,7 @@ fn declares_of_what_is_there() {
             no_wait: true,
         },
     );
-    peer.answer_all();
+    peer.reply_all();
     peer.expect(&[
         M(1, Method::ExchangeDeclareOk),
         M(1, wire::QueueDeleteOk { message_count: 0 }.into()),
@@ -290,11 +293,11 @@ fn declares_of_what_is_there() {
         peer.method(1, Method::ChannelCloseOk);
         peer.open_channel(1);
     }
-    assert!(peer.host.asked.is_empty());
+    assert!(peer.host.pending.is_empty());
 }
 
 #[test]
-fn what_other_nodes_may_not_know_yet_is_not_told() {
+fn reply_waits_for_barrier_when_other_nodes_lag() {
     let mut peer = Peer::open();
     peer.host.is_ahead = true;
     peer.host.exchanges.insert("there".into());
@@ -336,19 +339,19 @@ fn what_other_nodes_may_not_know_yet_is_not_told() {
     for (method, ok) in cases {
         peer.method(1, method);
         peer.expect(&[]);
-        let asked = peer.host.asked.front().map(|(_, _, request)| request);
+        let pending = peer.host.pending.front().map(|(_, _, request)| request);
         assert!(
-            matches!(asked, Some(Request::Propose(command)) if is_barrier(command)),
-            "{asked:?}"
+            matches!(pending, Some(HostRequest::Propose(command)) if is_barrier(command)),
+            "{pending:?}"
         );
-        peer.answer_all();
+        peer.reply_all();
         peer.expect(&[M(1, ok)]);
     }
 }
 
 /// So that it may be declared again either way.
 #[test]
-fn an_exclusive_queue_is_not_durable_whatever_is_asked_for() {
+fn exclusive_queue_is_never_durable() {
     for (durable, exclusive, expected) in [
         (true, true, false),
         (false, true, false),
@@ -363,8 +366,8 @@ fn an_exclusive_queue_is_not_durable_whatever_is_asked_for() {
                 ..declare("new")
             },
         );
-        let Some((_, _, Request::Propose(Command::DeclareQueue(declared)))) =
-            peer.host.asked.front()
+        let Some((_, _, HostRequest::Propose(Command::DeclareQueue(declared)))) =
+            peer.host.pending.front()
         else {
             panic!("the queue is declared");
         };
@@ -384,21 +387,21 @@ fn line_breaks_in_names_are_dropped_as_in_rabbitmq() {
         kind: short("direct"),
         ..Default::default()
     };
-    let asked = |peer: &mut Peer, method: Method<'_>| {
+    let request_for = |peer: &mut Peer, method: Method<'_>| {
         peer.method(1, method);
-        let (_, _, request) = peer.host.asked.front().unwrap().clone();
-        peer.answer_all();
+        let (_, _, request) = peer.host.pending.front().unwrap().clone();
+        peer.reply_all();
         peer.session.out().clear();
         request
     };
-    let Request::Propose(Command::DeclareExchange(declared)) =
-        asked(&mut peer, exchange("\nn\r\nx\r").into())
+    let HostRequest::Propose(Command::DeclareExchange(declared)) =
+        request_for(&mut peer, exchange("\nn\r\nx\r").into())
     else {
         panic!("the exchange is declared");
     };
     assert_eq!(declared.name, "nx");
-    let Request::Propose(Command::DeclareQueue(declared)) =
-        asked(&mut peer, declare("n\nq").into())
+    let HostRequest::Propose(Command::DeclareQueue(declared)) =
+        request_for(&mut peer, declare("n\nq").into())
     else {
         panic!("the queue is declared");
     };
@@ -406,8 +409,8 @@ fn line_breaks_in_names_are_dropped_as_in_rabbitmq() {
         (declared.name.as_str(), declared.server_named),
         ("nq", false)
     );
-    let Request::Propose(Command::DeclareQueue(declared)) =
-        asked(&mut peer, declare("\r\n").into())
+    let HostRequest::Propose(Command::DeclareQueue(declared)) =
+        request_for(&mut peer, declare("\r\n").into())
     else {
         panic!("the queue is declared");
     };
@@ -416,7 +419,7 @@ fn line_breaks_in_names_are_dropped_as_in_rabbitmq() {
         exchange: short("x\r1"),
         ..bind("q\n1", "k\n")
     };
-    let Request::Propose(Command::Bind(binding)) = asked(&mut peer, bound.into()) else {
+    let HostRequest::Propose(Command::Bind(binding)) = request_for(&mut peer, bound.into()) else {
         panic!("the queue is bound");
     };
     assert_eq!(
@@ -428,7 +431,7 @@ fn line_breaks_in_names_are_dropped_as_in_rabbitmq() {
         destination: short("x\n1"),
         ..Default::default()
     };
-    let Request::Propose(Command::Bind(binding)) = asked(&mut peer, bound.into()) else {
+    let HostRequest::Propose(Command::Bind(binding)) = request_for(&mut peer, bound.into()) else {
         panic!("the exchange is bound");
     };
     assert_eq!(
@@ -440,24 +443,24 @@ fn line_breaks_in_names_are_dropped_as_in_rabbitmq() {
         ..declare("q\r\n1")
     };
     assert_eq!(
-        asked(&mut peer, passive.into()),
-        Request::Count(queue_ref(1))
+        request_for(&mut peer, passive.into()),
+        HostRequest::Count(queue_ref(1))
     );
     let deleted = wire::ExchangeDelete {
         exchange: short("x\n1"),
         ..Default::default()
     };
     assert!(matches!(
-        asked(&mut peer, deleted.into()),
-        Request::Propose(Command::DeleteExchange { name, .. }) if name == "x1"
+        request_for(&mut peer, deleted.into()),
+        HostRequest::Propose(Command::DeleteExchange { name, .. }) if name == "x1"
     ));
     let deleted = wire::QueueDelete {
         queue: short("q\n1"),
         ..Default::default()
     };
     assert!(matches!(
-        asked(&mut peer, deleted.into()),
-        Request::Delete { name, .. } if name == "q1"
+        request_for(&mut peer, deleted.into()),
+        HostRequest::Delete { name, .. } if name == "q1"
     ));
     peer.method(
         1,

@@ -4,12 +4,12 @@ use crate::peer::{B, Call, H, M, Peer, consume, message, queue_ref, short};
 use warren_model::{Refusal, Settlement, Subscription};
 use warren_protocol as wire;
 use warren_protocol::{BasicAck, BasicNack, BasicReject, Method};
-use warren_session::{Delivered, Got, Reply, Request};
+use warren_session::{ConsumerDelivery, GetDelivery, HostReply, HostRequest};
 
 const UNKNOWN: &str = "PRECONDITION_FAILED - unknown delivery tag ";
 
 /// A consumer that holds the deliveries with tags 1 to 5, at positions 11 to 15.
-fn with_five() -> (Peer, u32) {
+fn with_five_unacked() -> (Peer, u32) {
     let mut peer = Peer::open();
     let consumer = peer.consume(1, "t", false);
     for position in 11..=15 {
@@ -20,13 +20,13 @@ fn with_five() -> (Peer, u32) {
 }
 
 #[test]
-fn a_delivery_is_cut_to_the_clients_frames() {
+fn delivery_body_is_split_at_frame_max() {
     let mut peer = Peer::open_with(&[], 4096);
     let consumer = peer.consume(1, "t", false);
     for len in [0, 1, 4087, 4088, 4089, 8176] {
         let body = vec![3; len];
         peer.session.deliver(
-            &Delivered {
+            &ConsumerDelivery {
                 consumer,
                 position: 1,
                 redelivered: true,
@@ -44,17 +44,17 @@ fn a_delivery_is_cut_to_the_clients_frames() {
                 })
         );
         let out = std::mem::take(peer.session.out());
-        let said = crate::peer::frames(&out);
+        let written = crate::peer::frames(&out);
         assert!(
-            matches!(said[0], M(1, Method::BasicDeliver(d)) if d.redelivered && d.consumer_tag == short("t"))
+            matches!(written[0], M(1, Method::BasicDeliver(d)) if d.redelivered && d.consumer_tag == short("t"))
         );
-        assert_eq!(said[1], H(1, len as u64, &[0, 0]));
-        assert_eq!(said.len() - 2, len.div_ceil(4088));
+        assert_eq!(written[1], H(1, len as u64, &[0, 0]));
+        assert_eq!(written.len() - 2, len.div_ceil(4088));
     }
 }
 
 #[test]
-fn acks_nacks_and_rejects_settle_what_they_name() {
+fn ack_nack_and_reject_settle_selected_deliveries() {
     type Case = (Method<'static>, &'static [u64], Settlement);
     let cases: [Case; 8] = [
         (
@@ -122,7 +122,7 @@ fn acks_nacks_and_rejects_settle_what_they_name() {
         ),
     ];
     for (method, positions, settlement) in cases {
-        let (mut peer, consumer) = with_five();
+        let (mut peer, consumer) = with_five_unacked();
         peer.method(1, method);
         let expected: Vec<Call> = positions
             .iter()
@@ -134,7 +134,7 @@ fn acks_nacks_and_rejects_settle_what_they_name() {
 }
 
 #[test]
-fn tags_that_are_not_open_close_the_channel_and_settle_nothing() {
+fn unknown_delivery_tag_closes_channel_without_settling() {
     let ack = |delivery_tag, multiple| {
         Method::BasicAck(BasicAck {
             delivery_tag,
@@ -167,7 +167,7 @@ fn tags_that_are_not_open_close_the_channel_and_settle_nothing() {
         ),
     ];
     for (methods, tag, method) in cases {
-        let (mut peer, consumer) = with_five();
+        let (mut peer, consumer) = with_five_unacked();
         peer.open_channel(2);
         let (last, first) = methods.split_last().unwrap();
         for method in first {
@@ -178,7 +178,10 @@ fn tags_that_are_not_open_close_the_channel_and_settle_nothing() {
         peer.expect_channel_close(1, 406, &format!("{UNKNOWN}{tag}"), method);
         assert_eq!(
             peer.calls(),
-            [Call::Release(consumer), Call::Request(1, Request::Fence)]
+            [
+                Call::Release(consumer),
+                Call::Request(1, HostRequest::Fence)
+            ]
         );
         peer.method(2, wire::BasicQos::default());
         peer.expect(&[M(2, Method::BasicQosOk)]);
@@ -203,7 +206,7 @@ fn tags_that_are_not_open_close_the_channel_and_settle_nothing() {
 }
 
 #[test]
-fn get_says_how_many_remain() {
+fn get_ok_reports_remaining_messages() {
     let mut peer = Peer::open();
     peer.method(
         1,
@@ -212,8 +215,8 @@ fn get_says_how_many_remain() {
             no_ack: false,
         },
     );
-    let (_, id, request) = peer.host.asked.pop_front().unwrap();
-    let Request::Get {
+    let (_, id, request) = peer.host.pending.pop_front().unwrap();
+    let HostRequest::Get {
         consumer,
         queue,
         no_ack: false,
@@ -222,16 +225,16 @@ fn get_says_how_many_remain() {
         panic!("{request:?}")
     };
     assert_eq!(queue, queue_ref(1));
-    let got = Got {
+    let got = GetDelivery {
         position: 30,
         redelivered: true,
         remaining: 7,
         message: message(b"m"),
     };
-    peer.session.got(1, id + 1, &got, &mut peer.host);
+    peer.session.deliver_get(1, id + 1, &got, &mut peer.host);
     peer.expect(&[]);
-    peer.session.got(1, id, &got, &mut peer.host);
-    peer.session.got(1, id, &got, &mut peer.host);
+    peer.session.deliver_get(1, id, &got, &mut peer.host);
+    peer.session.deliver_get(1, id, &got, &mut peer.host);
     let ok = wire::BasicGetOk {
         delivery_tag: 1,
         redelivered: true,
@@ -249,19 +252,19 @@ fn get_says_how_many_remain() {
             no_ack: true,
         },
     );
-    let (_, id, request) = peer.host.asked.pop_front().unwrap();
+    let (_, id, request) = peer.host.pending.pop_front().unwrap();
     assert_eq!(
         request,
-        Request::Get {
+        HostRequest::Get {
             consumer,
             queue,
             no_ack: true
         }
     );
-    peer.session.got(
+    peer.session.deliver_get(
         1,
         id,
-        &Got {
+        &GetDelivery {
             remaining: u64::MAX,
             ..got
         },
@@ -280,7 +283,7 @@ fn get_says_how_many_remain() {
             no_ack: false,
         },
     );
-    peer.answer(Reply::Empty);
+    peer.reply(HostReply::Empty);
     peer.expect(&[M(1, Method::BasicGetEmpty)]);
     peer.calls();
     peer.method(
@@ -294,12 +297,15 @@ fn get_says_how_many_remain() {
     peer.method(1, crate::peer::close_channel(200, "", (0, 0)));
     assert_eq!(
         peer.calls(),
-        [Call::Release(consumer), Call::Request(1, Request::Fence)]
+        [
+            Call::Release(consumer),
+            Call::Request(1, HostRequest::Fence)
+        ]
     );
 }
 
 #[test]
-fn gets_from_ever_new_queues_do_not_add_up() {
+fn gets_from_many_queues_keep_getters_bounded() {
     let mut peer = Peer::open();
     for n in 0..2000u64 {
         peer.host.queues.insert("q".into(), queue_ref(1000 + n));
@@ -311,11 +317,11 @@ fn gets_from_ever_new_queues_do_not_add_up() {
             },
         );
         if n == 5 {
-            let (_, id, _) = peer.host.asked.pop_front().unwrap();
-            peer.session.got(
+            let (_, id, _) = peer.host.pending.pop_front().unwrap();
+            peer.session.deliver_get(
                 1,
                 id,
-                &Got {
+                &GetDelivery {
                     position: 1,
                     redelivered: false,
                     remaining: 0,
@@ -324,28 +330,28 @@ fn gets_from_ever_new_queues_do_not_add_up() {
                 &mut peer.host,
             );
         } else {
-            peer.answer(Reply::Empty);
+            peer.reply(HostReply::Empty);
         }
     }
     let calls = peer.calls();
-    let (mut known, mut holder) = (std::collections::BTreeSet::new(), None);
+    let (mut getters, mut holder) = (std::collections::BTreeSet::new(), None);
     let mut most = 0;
     for call in calls {
         match call {
             Call::Request(
                 1,
-                Request::Get {
+                HostRequest::Get {
                     consumer, queue, ..
                 },
             ) => {
-                known.insert(consumer);
-                most = most.max(known.len());
+                getters.insert(consumer);
+                most = most.max(getters.len());
                 if queue == queue_ref(1005) {
                     holder = Some(consumer);
                 }
             }
             Call::Release(consumer) => assert!(
-                known.remove(&consumer) && Some(consumer) != holder,
+                getters.remove(&consumer) && Some(consumer) != holder,
                 "{consumer}"
             ),
             other => panic!("{other:?}"),
@@ -367,7 +373,7 @@ fn gets_from_ever_new_queues_do_not_add_up() {
 }
 
 #[test]
-fn consumers_are_told_of_a_queue_that_goes() {
+fn queue_deletion_cancels_consumer() {
     for notify in [true, false] {
         let mut peer = Peer::open_with(
             if notify {
@@ -380,8 +386,8 @@ fn consumers_are_told_of_a_queue_that_goes() {
         let consumer = peer.consume(1, "t", false);
         peer.deliver(consumer, 8, false);
         peer.session.out().clear();
-        peer.session.cancelled(consumer, &mut peer.host);
-        peer.session.cancelled(consumer, &mut peer.host);
+        peer.session.cancel_consumer(consumer, &mut peer.host);
+        peer.session.cancel_consumer(consumer, &mut peer.host);
         let cancel = [M(
             1,
             wire::BasicCancel {
@@ -415,7 +421,7 @@ fn consumers_are_told_of_a_queue_that_goes() {
         assert!(!peer.session.out().is_empty());
         peer.session.out().clear();
         // The client cancels what is already gone.
-        peer.session.cancelled(again, &mut peer.host);
+        peer.session.cancel_consumer(again, &mut peer.host);
         peer.session.out().clear();
         peer.method(
             1,
@@ -431,20 +437,20 @@ fn consumers_are_told_of_a_queue_that_goes() {
             }
             .into(),
         )]);
-        assert!(peer.host.asked.is_empty());
+        assert!(peer.host.pending.is_empty());
     }
 }
 
 #[test]
-fn a_queue_that_goes_before_consume_ok_is_told_after_it() {
+fn server_cancel_waits_for_consume_ok() {
     let mut peer = Peer::open();
     peer.method(1, consume("t", false));
-    let Request::Consume { consumer, .. } = peer.host.asked[0].2 else {
+    let HostRequest::Consume { consumer, .. } = peer.host.pending[0].2 else {
         panic!()
     };
-    peer.session.cancelled(consumer, &mut peer.host);
+    peer.session.cancel_consumer(consumer, &mut peer.host);
     peer.expect(&[]);
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect(&[
         M(
             1,
@@ -466,7 +472,7 @@ fn a_queue_that_goes_before_consume_ok_is_told_after_it() {
 }
 
 #[test]
-fn who_deletes_the_queue_that_it_consumes_from_is_told_of_the_deletion_first() {
+fn delete_ok_precedes_cancel_on_deleting_channel() {
     let mut peer = Peer::open();
     let consumer = peer.consume(1, "t", false);
     let delete = wire::QueueDelete {
@@ -474,9 +480,9 @@ fn who_deletes_the_queue_that_it_consumes_from_is_told_of_the_deletion_first() {
         ..Default::default()
     };
     peer.method(1, delete);
-    peer.session.cancelled(consumer, &mut peer.host);
+    peer.session.cancel_consumer(consumer, &mut peer.host);
     peer.expect(&[]);
-    peer.answer(Reply::Counted(4));
+    peer.reply(HostReply::MessageCount(4));
     let cancel = wire::BasicCancel {
         consumer_tag: short("t"),
         no_wait: true,
@@ -489,7 +495,7 @@ fn who_deletes_the_queue_that_it_consumes_from_is_told_of_the_deletion_first() {
 }
 
 #[test]
-fn a_queue_that_goes_while_the_client_cancels_is_no_news() {
+fn queue_deletion_during_client_cancel_sends_only_cancel_ok() {
     let mut peer = Peer::open();
     let consumer = peer.consume(1, "t", false);
     peer.method(
@@ -499,9 +505,9 @@ fn a_queue_that_goes_while_the_client_cancels_is_no_news() {
             no_wait: false,
         },
     );
-    peer.session.cancelled(consumer, &mut peer.host);
+    peer.session.cancel_consumer(consumer, &mut peer.host);
     peer.expect(&[]);
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect(&[M(
         1,
         wire::BasicCancelOk {
@@ -512,8 +518,8 @@ fn a_queue_that_goes_while_the_client_cancels_is_no_news() {
 }
 
 #[test]
-fn the_client_cancels_and_keeps_what_it_holds() {
-    let (mut peer, consumer) = with_five();
+fn cancelled_consumer_keeps_unacked_messages() {
+    let (mut peer, consumer) = with_five_unacked();
     peer.method(
         1,
         wire::BasicCancel {
@@ -521,12 +527,12 @@ fn the_client_cancels_and_keeps_what_it_holds() {
             no_wait: false,
         },
     );
-    assert_eq!(peer.host.asked[0].2, Request::Cancel { consumer });
+    assert_eq!(peer.host.pending[0].2, HostRequest::Cancel { consumer });
     // A delivery that was on its way still comes.
     peer.deliver(consumer, 16, false);
     assert!(!peer.session.out().is_empty());
     peer.session.out().clear();
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect(&[M(
         1,
         wire::BasicCancelOk {
@@ -550,7 +556,7 @@ fn the_client_cancels_and_keeps_what_it_holds() {
 }
 
 #[test]
-fn the_host_forgets_a_cancelled_consumer_once_it_holds_nothing() {
+fn cancelled_consumer_is_forgotten_after_last_ack() {
     let cancel = |peer: &mut Peer| {
         let (consumer_tag, no_wait) = (short("t"), false);
         let cancel = wire::BasicCancel {
@@ -558,13 +564,13 @@ fn the_host_forgets_a_cancelled_consumer_once_it_holds_nothing() {
             no_wait,
         };
         peer.method(1, cancel);
-        peer.answer(Reply::Done);
+        peer.reply(HostReply::Done);
     };
     let ack = |delivery_tag| BasicAck {
         delivery_tag,
         multiple: true,
     };
-    let (mut peer, holder) = with_five();
+    let (mut peer, holder) = with_five_unacked();
     cancel(&mut peer);
     peer.method(1, ack(4));
     assert!(peer.host.forgotten.is_empty());
@@ -576,12 +582,13 @@ fn the_host_forgets_a_cancelled_consumer_once_it_holds_nothing() {
     cancel(&mut peer);
     peer.session.out().clear();
     let timed_out = peer.consume(1, "t", false);
-    peer.session.timed_out(timed_out, 1, &mut peer.host);
+    peer.session
+        .handle_consumer_timeout(timed_out, 1, &mut peer.host);
     assert_eq!(peer.host.forgotten, [holder, idle, timed_out]);
 }
 
 #[test]
-fn tags_are_the_channels_and_in_use_once() {
+fn consumer_tags_are_unique_per_channel() {
     let mut peer = Peer::open();
     peer.open_channel(2);
     peer.consume(1, "t", false);
@@ -607,13 +614,13 @@ fn tags_are_the_channels_and_in_use_once() {
             ..consume("", true)
         },
     );
-    let Request::Consume {
+    let HostRequest::Consume {
         consumer,
         queue,
         subscription,
         tag,
         ..
-    } = peer.host.asked[0].2.clone()
+    } = peer.host.pending[0].2.clone()
     else {
         panic!()
     };
@@ -625,12 +632,12 @@ fn tags_are_the_channels_and_in_use_once() {
                 no_ack: true,
                 exclusive: true,
                 prefetch: 0,
-                by_leave: false
+                needs_permits: false
             }
         )
     );
     assert!(tag.starts_with(b"amq.ctag-") && tag.len() == 31);
-    peer.answer(Reply::Refused(Refusal::access_refused(
+    peer.reply(HostReply::Refused(Refusal::access_refused(
         "queue 'q1' in vhost '/' in exclusive use",
     )));
     peer.expect_channel_close(
@@ -649,13 +656,13 @@ fn tags_are_the_channels_and_in_use_once() {
 }
 
 #[test]
-fn credit_comes_back_in_pieces_for_what_was_written() {
+fn credit_for_written_deliveries_is_returned_in_batches() {
     let mut peer = Peer::open();
     let consumer = peer.consume(1, "t", false);
     let body = vec![1; 10_000];
     let mut written = 0u64;
     for position in 0..200 {
-        let delivered = Delivered {
+        let delivered = ConsumerDelivery {
             consumer,
             position,
             redelivered: false,

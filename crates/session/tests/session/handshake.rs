@@ -5,7 +5,7 @@ use crate::peer::{
 };
 use warren_protocol as wire;
 use warren_protocol::{Method, PROTOCOL_HEADER};
-use warren_session::{Limits, Phase, Request};
+use warren_session::{HostRequest, Limits, Phase};
 
 const PLAIN: &[u8] = b"\0guest\0secret";
 
@@ -19,13 +19,13 @@ fn logged_in(limits: Limits) -> Peer {
 }
 
 #[test]
-fn step_by_step_with_heartbeats_in_between() {
+fn handshake_succeeds_with_interleaved_heartbeats() {
     let mut peer = Peer::accepted(Limits::default());
     peer.send(&PROTOCOL_HEADER);
     let out = std::mem::take(peer.session.out());
-    let said = frames(&out);
-    let [M(0, Method::ConnectionStart(start))] = said[..] else {
-        panic!("{said:?}")
+    let written = frames(&out);
+    let [M(0, Method::ConnectionStart(start))] = written[..] else {
+        panic!("{written:?}")
     };
     assert_eq!(
         (start.version_major, start.version_minor, start.mechanisms),
@@ -103,22 +103,22 @@ fn step_by_step_with_heartbeats_in_between() {
 }
 
 #[test]
-fn clients_of_0_9_are_served_as_those_of_0_9_1() {
+fn amqp_0_9_header_is_accepted() {
     let mut peer = Peer::accepted(Limits::default());
     // In pieces: the first four octets say nothing yet.
     peer.send(b"AMQP");
     peer.send(b"\x01\x01\0\x09");
     let out = std::mem::take(peer.session.out());
-    let said = frames(&out);
-    let [M(0, Method::ConnectionStart(start))] = said[..] else {
-        panic!("{said:?}")
+    let written = frames(&out);
+    let [M(0, Method::ConnectionStart(start))] = written[..] else {
+        panic!("{written:?}")
     };
     assert_eq!((start.version_major, start.version_minor), (0, 9));
     assert_eq!((peer.session.phase(), peer.unread()), (Phase::StartOk, 0));
 }
 
 #[test]
-fn other_protocols_are_answered_with_the_header_as_soon_as_they_show() {
+fn unknown_protocol_gets_amqp_header_at_first_mismatch() {
     for first in [
         &b"AMQP\0\x01\0\0"[..],
         b"AMQP\0\0\x08\0",
@@ -156,7 +156,7 @@ fn other_protocols_are_answered_with_the_header_as_soon_as_they_show() {
 }
 
 #[test]
-fn methods_out_of_order_close_the_connection() {
+fn out_of_order_handshake_method_closes_connection() {
     let steps: [&dyn Fn() -> Vec<u8>; 3] = [
         &|| start_ok("PLAIN", PLAIN, &[]),
         &|| tune_ok(0, 131_072, 0),
@@ -196,8 +196,8 @@ fn methods_out_of_order_close_the_connection() {
 }
 
 #[test]
-fn a_refused_login_is_told_only_to_who_understands() {
-    for (response, why) in [
+fn refused_login_sends_close_only_with_capability() {
+    for (response, reason) in [
         (&b"\0guest\0wrong"[..], "wrong password"),
         (b"guest", "malformed response for mechanism PLAIN"),
     ] {
@@ -211,7 +211,7 @@ fn a_refused_login_is_told_only_to_who_understands() {
         ));
         let text = "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. For details see the broker logfile.";
         peer.expect_connection_close(403, text, (0, 0));
-        assert_eq!(peer.session.refused_login(), Some(why));
+        assert_eq!(peer.session.refused_login(), Some(reason));
     }
     let mut peer = Peer::accepted(Limits::default());
     peer.send(&PROTOCOL_HEADER);
@@ -232,7 +232,7 @@ fn a_refused_login_is_told_only_to_who_understands() {
 }
 
 #[test]
-fn tuned_values_beyond_what_was_offered() {
+fn tune_ok_outside_offered_limits_closes_connection() {
     let high = |name: &str, value: &str, most: u32| {
         format!(
             "NOT_ALLOWED - negotiated {name} = {value} is higher than the maximum allowed value ({most})"
@@ -280,7 +280,7 @@ fn tuned_values_beyond_what_was_offered() {
 }
 
 #[test]
-fn virtual_hosts_that_cannot_be_opened() {
+fn missing_or_forbidden_vhost_closes_connection() {
     for (vhost, text) in [
         ("missing", "NOT_ALLOWED - vhost missing not found"),
         ("", "NOT_ALLOWED - vhost  not found"),
@@ -314,7 +314,10 @@ fn either_side_closes_the_connection() {
     assert_eq!(peer.session.phase(), Phase::Closed);
     assert_eq!(
         peer.calls(),
-        [Call::Release(consumer), Call::Request(0, Request::Fence)]
+        [
+            Call::Release(consumer),
+            Call::Request(0, HostRequest::Fence)
+        ]
     );
 
     let mut peer = Peer::open();
@@ -336,7 +339,7 @@ fn either_side_closes_the_connection() {
 }
 
 #[test]
-fn frames_that_cannot_be_read_end_it_at_once() {
+fn framing_error_closes_connection_immediately() {
     for (bytes, text) in [
         (
             &[1, 0, 1, 0, 2, 0, 1][..],
@@ -360,7 +363,7 @@ fn frames_that_cannot_be_read_end_it_at_once() {
 }
 
 #[test]
-fn channel_0_carries_the_connection_alone() {
+fn channel_0_accepts_only_connection_methods() {
     let mut peer = Peer::open();
     peer.method(
         0,
@@ -407,7 +410,7 @@ fn channel_0_carries_the_connection_alone() {
 }
 
 #[test]
-fn blocked_is_told_once_an_edge_to_who_announced_it() {
+fn blocked_is_sent_once_per_change_to_capable_clients() {
     let mut peer = Peer::open();
     peer.session.set_blocked(Some("low on memory"));
     peer.session.set_blocked(Some("low on disk"));
@@ -428,12 +431,12 @@ fn blocked_is_told_once_an_edge_to_who_announced_it() {
 }
 
 #[test]
-fn a_certificate_logs_in_without_a_password_and_only_with_one() {
-    let say_external = start_ok("EXTERNAL", b"", &[]);
+fn external_login_requires_certificate_of_known_user() {
+    let external_start_ok = start_ok("EXTERNAL", b"", &[]);
     let mut without = Peer::accepted(Limits::default());
     without.send(&PROTOCOL_HEADER);
     without.session.out().clear();
-    without.send(&say_external);
+    without.send(&external_start_ok);
     without.expect_connection_close(
         503,
         "COMMAND_INVALID - unknown authentication mechanism 'EXTERNAL'",
@@ -447,14 +450,14 @@ fn a_certificate_logs_in_without_a_password_and_only_with_one() {
         ("CN=else", passwords, Phase::Closed),
     ] {
         let mut peer = Peer::accepted(Limits::default());
-        peer.session.set_certified(user.into());
+        peer.session.set_certificate_user(user.into());
         peer.send(&PROTOCOL_HEADER);
         let out = std::mem::take(peer.session.out());
         let [M(0, Method::ConnectionStart(start))] = frames(&out)[..] else {
             panic!()
         };
         assert_eq!(start.mechanisms, offered, "{user}");
-        peer.send(&say_external);
+        peer.send(&external_start_ok);
         assert_eq!(
             (peer.session.phase(), peer.session.user()),
             (phase, user),
@@ -464,8 +467,8 @@ fn a_certificate_logs_in_without_a_password_and_only_with_one() {
 }
 
 #[test]
-fn a_login_that_takes_time_holds_the_client_up_until_its_verdict() {
-    let begun = |capabilities: &[&str]| {
+fn asynchronous_login_defers_input_until_complete() {
+    let start_login = |capabilities: &[&str]| {
         let mut peer = Peer::accepted(Limits::default());
         peer.send(&PROTOCOL_HEADER);
         peer.session.out().clear();
@@ -478,8 +481,8 @@ fn a_login_that_takes_time_holds_the_client_up_until_its_verdict() {
         peer.expect(&[]);
         peer
     };
-    let mut peer = begun(&[]);
-    peer.session.login_checked(Ok(()), &mut peer.host);
+    let mut peer = start_login(&[]);
+    peer.session.complete_login(Ok(()), &mut peer.host);
     assert_eq!(
         (peer.session.phase(), peer.session.user()),
         (Phase::TuneOk, "slow")
@@ -490,33 +493,33 @@ fn a_login_that_takes_time_holds_the_client_up_until_its_verdict() {
     assert_eq!(peer.session.phase(), Phase::Running);
     // A verdict too many means nothing.
     peer.session
-        .login_checked(Err("late".into()), &mut peer.host);
+        .complete_login(Err("late".into()), &mut peer.host);
     assert_eq!(peer.session.phase(), Phase::Running);
 
-    let mut peer = begun(&["authentication_failure_close"]);
+    let mut peer = start_login(&["authentication_failure_close"]);
     peer.session
-        .login_checked(Err("wrong password".into()), &mut peer.host);
+        .complete_login(Err("wrong password".into()), &mut peer.host);
     peer.expect_connection_close(
         403,
         "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. For details see the broker logfile.",
         (0, 0),
     );
     assert_eq!(peer.session.refused_login(), Some("wrong password"));
-    let mut peer = begun(&[]);
+    let mut peer = start_login(&[]);
     peer.session
-        .login_checked(Err("wrong password".into()), &mut peer.host);
+        .complete_login(Err("wrong password".into()), &mut peer.host);
     assert_eq!(peer.session.phase(), Phase::Closed);
     peer.expect(&[]);
 }
 
 #[test]
-fn a_new_secret_cancels_consumers_that_may_no_longer_read() {
+fn update_secret_cancels_consumers_without_read_permission() {
     let mut peer = Peer::open();
     peer.consume(1, "stays", false);
-    peer.host.barred = vec![peer.consume(1, "goes", false)];
+    peer.host.revoked = vec![peer.consume(1, "goes", false)];
     peer.method(0, wire::ConnectionUpdateSecret::default());
     peer.expect(&[M(0, Method::ConnectionUpdateSecretOk)]);
-    peer.answer_all();
+    peer.reply_all();
     let cancel = wire::BasicCancel {
         consumer_tag: short("goes"),
         no_wait: true,
@@ -525,8 +528,8 @@ fn a_new_secret_cancels_consumers_that_may_no_longer_read() {
 }
 
 #[test]
-fn a_login_by_challenge_takes_the_setting_and_the_right_answer() {
-    for (rabbit_cr_demo, response, verdict) in [
+fn challenge_login_requires_setting_and_correct_response() {
+    for (rabbit_cr_demo, response, succeeds) in [
         (true, &b"My password is secret"[..], true),
         (true, b"My password is wrong", false),
         (true, b"secret", false),
@@ -538,14 +541,14 @@ fn a_login_by_challenge_takes_the_setting_and_the_right_answer() {
         });
         peer.send(&PROTOCOL_HEADER);
         peer.send(&start_ok("RABBIT-CR-DEMO", b"guest", &[]));
-        let is_asked = matches!(
+        let is_challenged = matches!(
             frames(peer.session.out())[1],
             M(0, Method::ConnectionSecure(_))
         );
         peer.send(&frame(0, wire::ConnectionSecureOk { response }));
         assert_eq!(
-            (is_asked, peer.session.login_verdict()),
-            (rabbit_cr_demo, Some(verdict))
+            (is_challenged, peer.session.login_succeeded()),
+            (rabbit_cr_demo, Some(succeeds))
         );
     }
 }

@@ -1,11 +1,11 @@
 //! A host that keeps what its session has asked and told it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, Place};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{
-    Incarnation, NodeId, Outcome, QueueId, QueueRef, Refusal, SessionId, Settlement, ShardId,
+    CommandOutcome, Incarnation, NodeId, QueueId, QueueRef, Refusal, SessionId, Settlement, ShardId,
 };
-use warren_session::{Check, Host, Publish, Published, Request};
+use warren_session::{DeclareCheck, Host, HostRequest, Publish, PublishStatus};
 
 /// Something that the host was told or asked.
 #[derive(Clone, PartialEq, Debug)]
@@ -18,11 +18,11 @@ pub enum Call {
         properties: Vec<u8>,
         body: Vec<u8>,
     },
-    Request(u16, Request),
+    Request(u16, HostRequest),
     Settle(u32, u64, Settlement),
     Credit(u32, u32),
     Grant(u32, u32),
-    ByLeave(u32, bool),
+    NeedsPermits(u32, bool),
     Release(u32),
     /// Channel and body.
     Stage(u16, Vec<u8>),
@@ -37,7 +37,7 @@ pub struct FakeHost {
     /// Consumers that it was told to forget.
     pub forgotten: Vec<u32>,
     /// Requests without an answer: channel, id, request.
-    pub asked: VecDeque<(u16, u64, Request)>,
+    pub pending: VecDeque<(u16, u64, HostRequest)>,
     pub queues: BTreeMap<String, QueueRef>,
     pub locked: BTreeSet<String>,
     pub exchanges: BTreeSet<String>,
@@ -45,13 +45,13 @@ pub struct FakeHost {
     /// Publishes taken or refused so far.
     pub offered: usize,
     /// Publishes (counted as above) that are held at their first offer.
-    pub hold_once: BTreeSet<usize>,
+    pub defer_once: BTreeSet<usize>,
     /// Every publish is held.
-    pub hold: bool,
+    pub defer_all: bool,
     /// How often a publish was held.
-    pub held: usize,
+    pub deferred: usize,
     /// Fences wait for the test to answer them, like other requests.
-    pub hold_fences: bool,
+    pub manual_fences: bool,
     /// No more channels than these may be open.
     pub channels_max: Option<usize>,
     uniques: u32,
@@ -64,23 +64,23 @@ pub struct FakeHost {
     /// Other nodes may lack what this one knows of exchanges and queues.
     pub is_ahead: bool,
     /// Consumers whose queues the user may no longer read.
-    pub barred: Vec<u32>,
+    pub revoked: Vec<u32>,
 }
 
 impl FakeHost {
     /// The outcome of a publish to this exchange.
-    fn route(exchange: &[u8]) -> Published {
+    fn route(exchange: &[u8]) -> PublishStatus {
         match exchange {
-            b"fan" => Published::Routed(2),
-            b"void" => Published::Unroutable,
+            b"fan" => PublishStatus::Routed(2),
+            b"void" => PublishStatus::Unroutable,
             b"missing" => {
-                Published::Refused(Refusal::not_found("no exchange 'missing' in vhost '/'"))
+                PublishStatus::Refused(Refusal::not_found("no exchange 'missing' in vhost '/'"))
             }
-            b"internal" => Published::Refused(Refusal::access_refused(
+            b"internal" => PublishStatus::Refused(Refusal::access_refused(
                 "cannot publish to internal exchange 'internal' in vhost '/'",
             )),
-            b"down" => Published::Unavailable("no routing now".into()),
-            _ => Published::Routed(1),
+            b"down" => PublishStatus::Unavailable("no routing now".into()),
+            _ => PublishStatus::Routed(1),
         }
     }
 }
@@ -88,7 +88,7 @@ impl FakeHost {
 pub fn queue_ref(id: u64) -> QueueRef {
     QueueRef {
         id: QueueId(id),
-        place: Place::Shard(ShardId(id as u16)),
+        location: QueueLocation::Shard(ShardId(id as u16)),
     }
 }
 
@@ -109,7 +109,7 @@ impl Host for FakeHost {
         session_id()
     }
 
-    fn unique(&mut self) -> String {
+    fn unique_name_suffix(&mut self) -> String {
         self.uniques += 1;
         format!("{:022}", self.uniques)
     }
@@ -122,7 +122,7 @@ impl Host for FakeHost {
         }
     }
 
-    fn admit(&mut self, user: &str) -> Result<(), String> {
+    fn authenticate_external(&mut self, user: &str) -> Result<(), String> {
         if user == "CN=known" {
             Ok(())
         } else {
@@ -153,16 +153,16 @@ impl Host for FakeHost {
         Ok(true)
     }
 
-    fn check_exchange(&self, command: &DeclareExchange) -> Check {
+    fn check_exchange(&self, command: &DeclareExchange) -> DeclareCheck {
         if command.name.is_empty() {
-            return Check::Refused(Refusal::access_refused(
+            return DeclareCheck::Refused(Refusal::access_refused(
                 "operation not permitted on the default exchange",
             ));
         }
         if self.exchanges.contains(&command.name) {
-            Check::Equivalent(Outcome::Done)
+            DeclareCheck::Equivalent(CommandOutcome::Done)
         } else {
-            Check::New
+            DeclareCheck::New
         }
     }
 
@@ -176,36 +176,36 @@ impl Host for FakeHost {
         }
     }
 
-    fn check_queue(&self, command: &DeclareQueue) -> Check {
+    fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck {
         if command.name.starts_with("amq.") && !command.server_named {
-            return Check::Refused(Refusal::access_refused(format!(
+            return DeclareCheck::Refused(Refusal::access_refused(format!(
                 "queue name '{}' contains reserved prefix 'amq.*'",
                 command.name
             )));
         }
         match self.queues.get(&command.name) {
-            Some(queue) => Check::Equivalent(Outcome::Queue {
+            Some(queue) => DeclareCheck::Equivalent(CommandOutcome::Queue {
                 id: queue.id,
-                place: queue.place,
+                location: queue.location,
                 created: false,
             }),
-            None => Check::New,
+            None => DeclareCheck::New,
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn can_buffer_content(&self) -> bool {
         !self.is_full
     }
 
-    fn may_know(&self, queue: &str) -> Result<(), Refusal> {
-        self.may_configure(queue)
+    fn check_any_permission(&self, queue: &str) -> Result<(), Refusal> {
+        self.check_configure_permission(queue)
     }
 
-    fn may_read(&self, queue: &str) -> Result<(), Refusal> {
-        self.may_configure(queue)
+    fn check_read_permission(&self, queue: &str) -> Result<(), Refusal> {
+        self.check_configure_permission(queue)
     }
 
-    fn may_configure(&self, queue: &str) -> Result<(), Refusal> {
+    fn check_configure_permission(&self, queue: &str) -> Result<(), Refusal> {
         if queue.starts_with("secret") {
             return Err(Refusal::access_refused(format!(
                 "access to queue '{queue}' in vhost '/' refused for user 'guest'"
@@ -251,47 +251,47 @@ impl Host for FakeHost {
         !self.is_ahead
     }
 
-    fn check_bind(&self, command: &Binding) -> Check {
+    fn check_bind(&self, command: &Binding) -> DeclareCheck {
         if command.source.is_empty() {
-            return Check::Refused(Refusal::access_refused(
+            return DeclareCheck::Refused(Refusal::access_refused(
                 "operation not permitted on the default exchange",
             ));
         }
         if let Destination::Queue(name) = &command.destination
             && !self.queues.contains_key(name)
         {
-            return Check::Refused(Refusal::not_found(format!(
+            return DeclareCheck::Refused(Refusal::not_found(format!(
                 "no queue '{name}' in vhost '/'"
             )));
         }
         if self.bindings.contains(command) {
-            Check::Equivalent(Outcome::Done)
+            DeclareCheck::Equivalent(CommandOutcome::Done)
         } else {
-            Check::New
+            DeclareCheck::New
         }
     }
 
-    fn check_unbind(&self, command: &Binding) -> Check {
+    fn check_unbind(&self, command: &Binding) -> DeclareCheck {
         if self.bindings.contains(command) {
-            Check::New
+            DeclareCheck::New
         } else {
-            Check::Equivalent(Outcome::Done)
+            DeclareCheck::Equivalent(CommandOutcome::Done)
         }
     }
 
-    fn choose_place(&mut self, queue: &DeclareQueue) -> Place {
+    fn choose_queue_location(&mut self, queue: &DeclareQueue) -> QueueLocation {
         self.uniques += 1;
-        Place::Shard(ShardId((queue.name.len() + self.uniques as usize) as u16))
+        QueueLocation::Shard(ShardId((queue.name.len() + self.uniques as usize) as u16))
     }
 
     fn may_impersonate(&self) -> bool {
         self.impersonates
     }
 
-    fn publish(&mut self, p: &Publish<'_>) -> Published {
-        if self.hold || self.hold_once.remove(&self.offered) {
-            self.held += 1;
-            return Published::Later;
+    fn publish(&mut self, p: &Publish<'_>) -> PublishStatus {
+        if self.defer_all || self.defer_once.remove(&self.offered) {
+            self.deferred += 1;
+            return PublishStatus::Busy;
         }
         self.offered += 1;
         self.calls.push(Call::Publish {
@@ -305,9 +305,9 @@ impl Host for FakeHost {
         Self::route(p.exchange)
     }
 
-    fn stage(&mut self, p: &Publish<'_>) -> Published {
-        if self.hold {
-            return Published::Later;
+    fn stage(&mut self, p: &Publish<'_>) -> PublishStatus {
+        if self.defer_all {
+            return PublishStatus::Busy;
         }
         self.calls.push(Call::Stage(p.channel, p.body.to_vec()));
         Self::route(p.exchange)
@@ -322,12 +322,12 @@ impl Host for FakeHost {
     }
 
     fn review_access(&self) -> Result<Vec<u32>, Refusal> {
-        Ok(self.barred.clone())
+        Ok(self.revoked.clone())
     }
 
-    fn request(&mut self, channel: u16, id: u64, request: Request) {
+    fn request(&mut self, channel: u16, id: u64, request: HostRequest) {
         self.calls.push(Call::Request(channel, request.clone()));
-        self.asked.push_back((channel, id, request));
+        self.pending.push_back((channel, id, request));
     }
 
     fn settle(&mut self, consumer: u32, position: u64, settlement: Settlement) {
@@ -343,8 +343,8 @@ impl Host for FakeHost {
         self.calls.push(Call::Grant(consumer, count));
     }
 
-    fn set_by_leave(&mut self, consumer: u32, by_leave: bool) {
-        self.calls.push(Call::ByLeave(consumer, by_leave));
+    fn set_needs_permits(&mut self, consumer: u32, needs_permits: bool) {
+        self.calls.push(Call::NeedsPermits(consumer, needs_permits));
     }
 
     fn release(&mut self, consumer: u32) {

@@ -5,10 +5,10 @@ use crate::peer::{
     short,
 };
 use crate::rng::Rng;
-use warren_model::{Outcome, Refusal};
+use warren_model::{CommandOutcome, Refusal};
 use warren_protocol as wire;
 use warren_protocol::Method;
-use warren_session::{Delivered, Got, Limits, Phase, Reply, Request};
+use warren_session::{ConsumerDelivery, GetDelivery, HostReply, HostRequest, Limits, Phase};
 
 fn stream(rng: &mut Rng) -> Vec<Vec<u8>> {
     let mut frames = vec![opening(
@@ -158,7 +158,7 @@ fn stream(rng: &mut Rng) -> Vec<Vec<u8>> {
     frames
 }
 
-fn damage(frames: &mut Vec<Vec<u8>>, rng: &mut Rng) {
+fn corrupt(frames: &mut Vec<Vec<u8>>, rng: &mut Rng) {
     for _ in 0..rng.below(4) {
         let (at, other) = (rng.below(frames.len()), rng.below(frames.len()));
         match rng.below(8) {
@@ -187,61 +187,61 @@ fn damage(frames: &mut Vec<Vec<u8>>, rng: &mut Rng) {
     }
 }
 
-fn some_reply(rng: &mut Rng, request: &Request) -> Reply {
+fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
     if rng.one_in(8) {
-        return Reply::Refused(Refusal::new([403, 404, 406, 541][rng.below(4)], "no"));
+        return HostReply::Refused(Refusal::new([403, 404, 406, 541][rng.below(4)], "no"));
     }
     if rng.one_in(60) {
         return [
-            Reply::Done,
-            Reply::Empty,
-            Reply::Counted(1),
-            Reply::Outcome(Outcome::Retry),
+            HostReply::Done,
+            HostReply::Empty,
+            HostReply::MessageCount(1),
+            HostReply::Outcome(CommandOutcome::Retry),
         ][rng.below(4)]
         .clone();
     }
     match request {
-        Request::Propose(warren_model::Command::DeclareQueue(_)) if rng.one_in(5) => {
-            Reply::Outcome(Outcome::Retry)
+        HostRequest::Propose(warren_model::Command::DeclareQueue(_)) if rng.one_in(5) => {
+            HostReply::Outcome(CommandOutcome::Retry)
         }
-        Request::Propose(warren_model::Command::DeclareQueue(_)) => {
+        HostRequest::Propose(warren_model::Command::DeclareQueue(_)) => {
             let queue = queue_ref(rng.below(5) as u64);
-            Reply::Outcome(Outcome::Queue {
+            HostReply::Outcome(CommandOutcome::Queue {
                 id: queue.id,
-                place: queue.place,
+                location: queue.location,
                 created: rng.one_in(2),
             })
         }
-        Request::Propose(_) => Reply::Outcome(Outcome::Done),
-        Request::Count(_) | Request::FindReplyAddress(_) => Reply::Counts {
+        HostRequest::Propose(_) => HostReply::Outcome(CommandOutcome::Done),
+        HostRequest::Count(_) | HostRequest::FindReplyAddress(_) => HostReply::Counts {
             messages: 1,
             consumers: 1,
         },
-        Request::Consume { .. }
-        | Request::Cancel { .. }
-        | Request::Fence
-        | Request::Commit
-        | Request::AwaitLock(_) => Reply::Done,
-        Request::Get { .. } => Reply::Empty,
-        Request::Purge(_) | Request::Delete { .. } => Reply::Counted(2),
+        HostRequest::Consume { .. }
+        | HostRequest::Cancel { .. }
+        | HostRequest::Fence
+        | HostRequest::Commit
+        | HostRequest::AwaitLock(_) => HostReply::Done,
+        HostRequest::Get { .. } => HostReply::Empty,
+        HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(2),
     }
 }
 
 /// Something that the host does of itself.
-fn event(peer: &mut Peer, rng: &mut Rng) {
+fn random_host_event(peer: &mut Peer, rng: &mut Rng) {
     let (session, host) = (&mut peer.session, &mut peer.host);
     let consumer = 1 + rng.below(8) as u32;
     let number = 1 + rng.below(4) as u16;
     match rng.below(12) {
         0..=3 => {
-            if !host.asked.is_empty() {
+            if !host.pending.is_empty() {
                 let (channel, id, request) =
-                    host.asked.remove(rng.below(host.asked.len())).unwrap();
-                if matches!(request, Request::Get { .. }) && rng.one_in(2) {
-                    session.got(
+                    host.pending.remove(rng.below(host.pending.len())).unwrap();
+                if matches!(request, HostRequest::Get { .. }) && rng.one_in(2) {
+                    session.deliver_get(
                         channel,
                         id,
-                        &Got {
+                        &GetDelivery {
                             position: 4,
                             redelivered: false,
                             remaining: 1,
@@ -250,13 +250,13 @@ fn event(peer: &mut Peer, rng: &mut Rng) {
                         host,
                     );
                 } else {
-                    let reply = some_reply(rng, &request);
+                    let reply = random_reply(rng, &request);
                     session.reply(channel, id, reply, host);
                 }
             }
         }
         4 | 5 => {
-            let delivered = Delivered {
+            let delivered = ConsumerDelivery {
                 consumer,
                 position: rng.next(),
                 redelivered: false,
@@ -264,35 +264,35 @@ fn event(peer: &mut Peer, rng: &mut Rng) {
             };
             session.deliver(&delivered, host);
         }
-        6 => session.wants_leave(consumer, host),
-        7 => session.leave_back(consumer, rng.next() as u32, host),
-        8 => session.cancelled(consumer, host),
+        6 => session.request_permits(consumer, host),
+        7 => session.return_permits(consumer, rng.next() as u32, host),
+        8 => session.cancel_consumer(consumer, host),
         9 => session.confirm(number, rng.below(10) as u64, rng.one_in(2)),
         10 => session.flush_confirms(),
         _ => {
-            host.hold = rng.one_in(4);
+            host.defer_all = rng.one_in(4);
             session.resume(host);
         }
     }
 }
 
 /// Contents follow their methods at once, whole.
-fn check(out: &[u8], seed: u64) {
-    let said = frames(out);
-    let mut said = said.iter();
-    while let Some(say) = said.next() {
-        match say {
+fn check_content_frames(out: &[u8], seed: u64) {
+    let written = frames(out);
+    let mut written = written.iter();
+    while let Some(item) = written.next() {
+        match item {
             M(
                 channel,
                 Method::BasicDeliver(_) | Method::BasicGetOk(_) | Method::BasicReturn(_),
             ) => {
-                let Some(H(same, size, _)) = said.next() else {
+                let Some(H(same, size, _)) = written.next() else {
                     panic!("no header, seed {seed}")
                 };
                 assert_eq!(channel, same);
                 let mut left = *size as usize;
                 while left > 0 {
-                    let Some(B(same, body)) = said.next() else {
+                    let Some(B(same, body)) = written.next() else {
                         panic!("no body, seed {seed}")
                     };
                     assert_eq!(channel, same);
@@ -306,15 +306,15 @@ fn check(out: &[u8], seed: u64) {
 }
 
 #[test]
-fn damaged_streams_never_break_the_session() {
+fn corrupt_streams_never_break_session() {
     let (mut ran_through, mut refused) = (0, 0);
     for seed in 0..6000 {
         let mut rng = Rng(seed);
         let mut frames = stream(&mut rng);
-        damage(&mut frames, &mut rng);
+        corrupt(&mut frames, &mut rng);
         let bytes = frames.concat();
         let mut peer = Peer::accepted(Limits::default());
-        peer.host.hold_fences = true;
+        peer.host.manual_fences = true;
         let mut out = Vec::new();
         let mut rest = &bytes[..];
         while !rest.is_empty() {
@@ -322,17 +322,17 @@ fn damaged_streams_never_break_the_session() {
             rest = others;
             peer.send(read);
             for _ in 0..rng.below(6) {
-                event(&mut peer, &mut rng);
+                random_host_event(&mut peer, &mut rng);
             }
             peer.send(&[]);
             out.append(peer.session.out());
         }
         // In the end the host answers everything and takes everything.
-        peer.host.hold = false;
+        peer.host.defer_all = false;
         peer.session.resume(&mut peer.host);
         peer.send(&[]);
-        while let Some((channel, id, request)) = peer.host.asked.pop_front() {
-            let reply = some_reply(&mut rng, &request);
+        while let Some((channel, id, request)) = peer.host.pending.pop_front() {
+            let reply = random_reply(&mut rng, &request);
             peer.session.reply(channel, id, reply, &mut peer.host);
             peer.send(&[]);
         }
@@ -342,7 +342,7 @@ fn damaged_streams_never_break_the_session() {
         if out == wire::PROTOCOL_HEADER {
             continue;
         }
-        check(&out, seed);
+        check_content_frames(&out, seed);
         match peer.session.phase() {
             Phase::Running => ran_through += 1,
             Phase::Closing | Phase::Closed => {
@@ -350,7 +350,7 @@ fn damaged_streams_never_break_the_session() {
                 assert_eq!(peer.session.channel_count(), 0, "seed {seed}");
                 // All consumers that the host was told to serve are released.
                 peer.send(&frame(1, consume("late", false)));
-                assert!(peer.host.asked.is_empty());
+                assert!(peer.host.pending.is_empty());
             }
             Phase::Ending => panic!("its fence is answered, seed {seed}"),
             Phase::Header | Phase::StartOk | Phase::Login | Phase::TuneOk | Phase::Open => {}

@@ -2,24 +2,24 @@
 
 pub use crate::host::*;
 use warren_model::message::Message;
-use warren_model::{Command, Outcome};
+use warren_model::{Command, CommandOutcome};
 use warren_protocol as wire;
 use warren_protocol::{
     ChannelClose, ConnectionClose, FrameKind, Method, OwnedTable, OwnedValue, ShortStr,
     parse_content_header, parse_frame, write_frame,
 };
-use warren_session::{Delivered, Identity, Limits, Reply, Request, Session};
+use warren_session::{ConsumerDelivery, HostReply, HostRequest, Limits, ServerIdentity, Session};
 
 /// A frame to expect.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Say<'a> {
+pub enum Frame<'a> {
     M(u16, Method<'a>),
     /// Content header: channel, body size, properties.
     H(u16, u64, &'a [u8]),
     B(u16, &'a [u8]),
     Beat,
 }
-pub use Say::{B, Beat, H, M};
+pub use Frame::{B, Beat, H, M};
 
 pub struct Peer {
     pub session: Session,
@@ -31,8 +31,8 @@ pub fn short(text: &str) -> ShortStr<'_> {
     ShortStr::new(text.as_bytes()).unwrap()
 }
 
-pub fn identity() -> Identity {
-    Identity {
+pub fn identity() -> ServerIdentity {
+    ServerIdentity {
         compatible_version: "4.2.0".into(),
         version: "0.1.0".into(),
         cluster_name: "c".into(),
@@ -172,20 +172,20 @@ impl Peer {
                 break;
             }
         }
-        if !self.host.hold_fences {
-            self.answer_fences();
+        if !self.host.manual_fences {
+            self.complete_fences();
         }
     }
 
     /// The queues know all that they were told.
-    pub fn answer_fences(&mut self) {
+    pub fn complete_fences(&mut self) {
         while let Some(n) = self
             .host
-            .asked
+            .pending
             .iter()
-            .position(|(_, _, request)| *request == Request::Fence)
+            .position(|(_, _, request)| *request == HostRequest::Fence)
         {
-            self.answer_nth(n, Reply::Done);
+            self.reply_nth(n, HostReply::Done);
         }
     }
 
@@ -200,11 +200,11 @@ impl Peer {
 
     /// Compares all that the session has said since the last time.
     #[track_caller]
-    pub fn expect(&mut self, expected: &[Say<'_>]) {
+    pub fn expect(&mut self, expected: &[Frame<'_>]) {
         let out = std::mem::take(self.session.out());
-        let said: Vec<String> = frames(&out).iter().map(|s| format!("{s:?}")).collect();
+        let written: Vec<String> = frames(&out).iter().map(|s| format!("{s:?}")).collect();
         let expected: Vec<String> = expected.iter().map(|s| format!("{s:?}")).collect();
-        assert_eq!(said, expected);
+        assert_eq!(written, expected);
     }
 
     #[track_caller]
@@ -230,70 +230,74 @@ impl Peer {
 
     /// Answers the oldest request.
     #[track_caller]
-    pub fn answer(&mut self, reply: Reply) {
-        let (channel, id, _) = self.host.asked.pop_front().expect("a request is under way");
+    pub fn reply(&mut self, reply: HostReply) {
+        let (channel, id, _) = self
+            .host
+            .pending
+            .pop_front()
+            .expect("a request is under way");
         self.session.reply(channel, id, reply, &mut self.host);
         self.send(&[]);
     }
 
     /// Answers request number `n` of those under way.
-    pub fn answer_nth(&mut self, n: usize, reply: Reply) {
-        let (channel, id, _) = self.host.asked.remove(n).unwrap();
+    pub fn reply_nth(&mut self, n: usize, reply: HostReply) {
+        let (channel, id, _) = self.host.pending.remove(n).unwrap();
         self.session.reply(channel, id, reply, &mut self.host);
         self.send(&[]);
     }
 
     /// Answers everything that is asked, as a host in good health would, until nothing more is asked.
-    pub fn answer_all(&mut self) {
-        while let Some((channel, id, request)) = self.host.asked.pop_front() {
+    pub fn reply_all(&mut self) {
+        while let Some((channel, id, request)) = self.host.pending.pop_front() {
             let reply = self.usual_reply(&request);
             self.session.reply(channel, id, reply, &mut self.host);
             self.send(&[]);
         }
     }
 
-    fn usual_reply(&mut self, request: &Request) -> Reply {
+    fn usual_reply(&mut self, request: &HostRequest) -> HostReply {
         match request {
-            Request::Propose(Command::DeclareQueue(command)) => {
+            HostRequest::Propose(Command::DeclareQueue(command)) => {
                 let queue = queue_ref(100 + self.host.queues.len() as u64);
                 self.host.queues.insert(command.name.clone(), queue);
-                Reply::Outcome(Outcome::Queue {
+                HostReply::Outcome(CommandOutcome::Queue {
                     id: queue.id,
-                    place: queue.place,
+                    location: queue.location,
                     created: true,
                 })
             }
-            Request::Propose(Command::Bind(binding)) => {
+            HostRequest::Propose(Command::Bind(binding)) => {
                 self.host.bindings.push(binding.clone());
-                Reply::Outcome(Outcome::Done)
+                HostReply::Outcome(CommandOutcome::Done)
             }
-            Request::Propose(Command::DeclareExchange(command)) => {
+            HostRequest::Propose(Command::DeclareExchange(command)) => {
                 self.host.exchanges.insert(command.name.clone());
-                Reply::Outcome(Outcome::Done)
+                HostReply::Outcome(CommandOutcome::Done)
             }
-            Request::Propose(_) => Reply::Outcome(Outcome::Done),
-            Request::Count(_) | Request::FindReplyAddress(_) => Reply::Counts {
+            HostRequest::Propose(_) => HostReply::Outcome(CommandOutcome::Done),
+            HostRequest::Count(_) | HostRequest::FindReplyAddress(_) => HostReply::Counts {
                 messages: 3,
                 consumers: 2,
             },
-            Request::Consume { .. }
-            | Request::Cancel { .. }
-            | Request::Fence
-            | Request::Commit
-            | Request::AwaitLock(_) => Reply::Done,
-            Request::Get { .. } => Reply::Empty,
-            Request::Purge(_) | Request::Delete { .. } => Reply::Counted(4),
+            HostRequest::Consume { .. }
+            | HostRequest::Cancel { .. }
+            | HostRequest::Fence
+            | HostRequest::Commit
+            | HostRequest::AwaitLock(_) => HostReply::Done,
+            HostRequest::Get { .. } => HostReply::Empty,
+            HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(4),
         }
     }
 
     /// Consumes from `q1` with `tag` and returns the consumer's number.
     pub fn consume(&mut self, channel: u16, tag: &str, no_ack: bool) -> u32 {
         self.method(channel, consume(tag, no_ack));
-        let Some((_, _, Request::Consume { consumer, .. })) = self.host.asked.back() else {
-            panic!("{:?}", self.host.asked)
+        let Some((_, _, HostRequest::Consume { consumer, .. })) = self.host.pending.back() else {
+            panic!("{:?}", self.host.pending)
         };
         let consumer = *consumer;
-        self.answer(Reply::Done);
+        self.reply(HostReply::Done);
         self.expect(&[M(
             channel,
             wire::BasicConsumeOk {
@@ -306,7 +310,7 @@ impl Peer {
     }
 
     pub fn deliver(&mut self, consumer: u32, position: u64, redelivered: bool) {
-        let delivered = Delivered {
+        let delivered = ConsumerDelivery {
             consumer,
             position,
             redelivered,
@@ -356,7 +360,7 @@ pub fn close_connection(code: u16, text: &str, (class_id, method_id): (u16, u16)
 }
 
 /// Every frame of what a session has written, which must be whole frames.
-pub fn frames(mut out: &[u8]) -> Vec<Say<'_>> {
+pub fn frames(mut out: &[u8]) -> Vec<Frame<'_>> {
     let mut found = Vec::new();
     while !out.is_empty() {
         let frame = parse_frame(out, 0)

@@ -2,10 +2,10 @@
 
 use crate::peer::{Call, M, Peer, frame, publish, queue_ref, short};
 use warren_model::command::DeclareQueue;
-use warren_model::{Command, Outcome, Refusal};
+use warren_model::{Command, CommandOutcome, Refusal};
 use warren_protocol as wire;
 use warren_protocol::{Method, QueueBind, QueueDeclare, QueueDeclareOk};
-use warren_session::{Phase, Reply, Request};
+use warren_session::{HostReply, HostRequest, Phase};
 
 pub fn declare(name: &str) -> QueueDeclare<'_> {
     QueueDeclare {
@@ -32,33 +32,37 @@ pub fn declare_ok(name: &str, message_count: u32, consumer_count: u32) -> Method
     .into()
 }
 
-pub fn created(id: u64) -> Reply {
-    Reply::Outcome(Outcome::Queue {
+pub fn created(id: u64) -> HostReply {
+    HostReply::Outcome(CommandOutcome::Queue {
         id: queue_ref(id).id,
-        place: queue_ref(id).place,
+        location: queue_ref(id).location,
         created: true,
     })
 }
 
 #[test]
-fn declares_follow_each_other_and_are_answered_in_order() {
+fn pipelined_declares_get_replies_in_order() {
     let mut peer = Peer::open();
     for name in ["a", "b", "c"] {
         peer.method(1, declare(name));
     }
-    assert_eq!(peer.host.asked.len(), 3, "one does not wait for the other");
-    peer.answer_nth(2, created(3));
-    peer.answer_nth(1, created(2));
+    assert_eq!(
+        peer.host.pending.len(),
+        3,
+        "one does not wait for the other"
+    );
+    peer.reply_nth(2, created(3));
+    peer.reply_nth(1, created(2));
     peer.expect(&[]);
     // The first turns out to be there already: its numbers are asked for first.
-    peer.answer(Reply::Outcome(Outcome::Queue {
+    peer.reply(HostReply::Outcome(CommandOutcome::Queue {
         id: queue_ref(1).id,
-        place: queue_ref(1).place,
+        location: queue_ref(1).location,
         created: false,
     }));
     peer.expect(&[]);
-    assert_eq!(peer.host.asked[0].2, Request::Count(queue_ref(1)));
-    peer.answer(Reply::Counts {
+    assert_eq!(peer.host.pending[0].2, HostRequest::Count(queue_ref(1)));
+    peer.reply(HostReply::Counts {
         messages: u64::MAX,
         consumers: 1,
     });
@@ -70,7 +74,7 @@ fn declares_follow_each_other_and_are_answered_in_order() {
 }
 
 #[test]
-fn what_could_collide_waits() {
+fn conflicting_methods_are_not_pipelined() {
     let mut peer = Peer::open();
     // The same name twice; a queue that the client then binds; a refusal that the first may yet lift.
     for (first, second) in [
@@ -111,7 +115,7 @@ fn what_could_collide_waits() {
         peer.send(&first);
         peer.send(&second);
         assert_eq!(
-            (peer.host.asked.len(), peer.calls().len()),
+            (peer.host.pending.len(), peer.calls().len()),
             (1, 1),
             "{second:?}"
         );
@@ -146,12 +150,12 @@ fn what_could_collide_waits() {
             ..Default::default()
         },
     );
-    assert_eq!(peer.host.asked.len(), 4);
+    assert_eq!(peer.host.pending.len(), 4);
     for n in [3, 1, 1] {
-        peer.answer_nth(n, Reply::Outcome(Outcome::Done));
+        peer.reply_nth(n, HostReply::Outcome(CommandOutcome::Done));
     }
     peer.expect(&[]);
-    peer.answer(Reply::Outcome(Outcome::Done));
+    peer.reply(HostReply::Outcome(CommandOutcome::Done));
     peer.expect(&[
         M(1, Method::QueueBindOk),
         M(1, Method::QueueUnbindOk),
@@ -160,7 +164,7 @@ fn what_could_collide_waits() {
 }
 
 #[test]
-fn other_channels_go_on_while_one_waits() {
+fn pending_request_does_not_block_other_channels() {
     let mut peer = Peer::open();
     peer.open_channel(2);
     peer.method(1, declare("a"));
@@ -168,9 +172,9 @@ fn other_channels_go_on_while_one_waits() {
     peer.send(&publish(2, "x", "goes", false, b"2"));
     peer.send(&publish(1, "x", "waits", false, b"3"));
     peer.method(2, declare("b"));
-    peer.answer_nth(1, created(2));
+    peer.reply_nth(1, created(2));
     peer.expect(&[M(2, declare_ok("b", 0, 0))]);
-    peer.answer(created(1));
+    peer.reply(created(1));
     peer.expect(&[M(1, declare_ok("a", 0, 0))]);
     let bodies: Vec<Vec<u8>> = peer
         .calls()
@@ -187,7 +191,7 @@ fn other_channels_go_on_while_one_waits() {
 }
 
 #[test]
-fn the_backlog_is_bounded_and_nothing_of_it_is_lost() {
+fn backlog_is_bounded_and_loses_no_frames() {
     let mut peer = Peer::open();
     peer.method(1, declare("a"));
     let body = vec![7; 100_000];
@@ -202,7 +206,7 @@ fn the_backlog_is_bounded_and_nothing_of_it_is_lost() {
     assert_eq!(peer.host.offered, 0);
     peer.method(0, wire::ConnectionUpdateSecret::default());
     peer.expect(&[]);
-    peer.answer(created(1));
+    peer.reply(created(1));
     assert_eq!(
         (peer.unread(), peer.host.offered, peer.session.has_backlog()),
         (0, 30, false)
@@ -217,12 +221,12 @@ fn the_backlog_is_bounded_and_nothing_of_it_is_lost() {
         peer.send(&publish(1, "x", "k", false, &body));
     }
     assert_eq!((peer.unread(), peer.session.has_backlog()), (0, true));
-    peer.answer(created(2));
+    peer.reply(created(2));
     assert_eq!(peer.host.offered, 39);
 }
 
 #[test]
-fn the_pipeline_is_bounded() {
+fn pipeline_is_bounded() {
     let mut peer = Peer::open();
     let names: Vec<String> = (0..3000).map(|n| format!("q-{n}")).collect();
     let bytes: Vec<u8> = names
@@ -238,8 +242,8 @@ fn the_pipeline_is_bounded() {
         })
         .collect();
     peer.send(&bytes);
-    assert_eq!((peer.host.asked.len(), peer.unread()), (2048, 0));
-    peer.answer_all();
+    assert_eq!((peer.host.pending.len(), peer.unread()), (2048, 0));
+    peer.reply_all();
     assert!(!peer.session.has_backlog());
     assert_eq!(peer.host.queues.len(), 3003);
     // Room that a channel took is free again when it is closed, whatever it still waited for.
@@ -248,9 +252,9 @@ fn the_pipeline_is_bounded() {
             .flat_map(|n| frame(1, declare(&format!("r-{round}-{n}"))))
             .collect();
         peer.send(&bytes);
-        assert_eq!(peer.host.asked.len(), 2048, "round {round}");
-        peer.answer(Reply::Refused(Refusal::precondition_failed("no")));
-        peer.host.asked.clear();
+        assert_eq!(peer.host.pending.len(), 2048, "round {round}");
+        peer.reply(HostReply::Refused(Refusal::precondition_failed("no")));
+        peer.host.pending.clear();
         peer.method(1, Method::ChannelCloseOk);
         peer.session.out().clear();
         peer.open_channel(1);
@@ -268,36 +272,38 @@ fn the_pipeline_is_bounded() {
             },
         );
     }
-    assert_eq!(peer.host.asked.len(), 1);
-    peer.answer_all();
+    assert_eq!(peer.host.pending.len(), 1);
+    peer.reply_all();
     peer.expect(&[M(1, declare_ok("l1", 0, 0)), M(1, declare_ok("l2", 0, 0))]);
 }
 
 #[test]
-fn a_place_that_went_down_is_chosen_anew() {
+fn retried_declare_chooses_new_location() {
     let mut peer = Peer::open();
     peer.method(1, declare("a"));
     peer.method(1, declare("b"));
-    let place = |request: &Request| match request {
-        Request::Propose(Command::DeclareQueue(DeclareQueue { name, place, .. })) => {
-            (name.clone(), *place)
-        }
+    let location_of = |request: &HostRequest| match request {
+        HostRequest::Propose(Command::DeclareQueue(DeclareQueue {
+            name,
+            location: place,
+            ..
+        })) => (name.clone(), *place),
         other => panic!("{other:?}"),
     };
-    let first = place(&peer.host.asked[0].2);
-    peer.answer_nth(1, created(2));
-    peer.answer(Reply::Outcome(Outcome::Retry));
-    let second = place(&peer.host.asked[0].2);
+    let first = location_of(&peer.host.pending[0].2);
+    peer.reply_nth(1, created(2));
+    peer.reply(HostReply::Outcome(CommandOutcome::Retry));
+    let second = location_of(&peer.host.pending[0].2);
     assert!(
         first.0 == "a" && second.0 == "a" && first.1 != second.1,
         "{first:?} {second:?}"
     );
-    peer.answer(created(1));
+    peer.reply(created(1));
     peer.expect(&[M(1, declare_ok("a", 0, 0)), M(1, declare_ok("b", 0, 0))]);
 }
 
 #[test]
-fn a_close_waits_for_a_publish_behind_a_declare_with_nowait() {
+fn connection_close_waits_for_publish_after_no_wait_declare() {
     let mut peer = Peer::open();
     peer.method(
         1,
@@ -308,7 +314,7 @@ fn a_close_waits_for_a_publish_behind_a_declare_with_nowait() {
     );
     peer.send(&publish(1, "", "new", false, b"m"));
     peer.method(0, wire::ConnectionClose::default());
-    peer.answer_all();
+    peer.reply_all();
     assert!(
         peer.host
             .calls
@@ -319,20 +325,20 @@ fn a_close_waits_for_a_publish_behind_a_declare_with_nowait() {
 }
 
 #[test]
-fn a_refusal_in_the_pipeline_comes_after_the_answers_before_it() {
+fn pipelined_refusal_follows_earlier_replies() {
     let mut peer = Peer::open();
     for key in ["1", "2", "3"] {
         peer.method(1, bind("q1", key));
     }
-    peer.answer_nth(
+    peer.reply_nth(
         1,
-        Reply::Outcome(Outcome::Refused(Refusal::not_found(
+        HostReply::Outcome(CommandOutcome::Refused(Refusal::not_found(
             "no exchange 'x1' in vhost '/'",
         ))),
     );
-    peer.answer_nth(1, Reply::Outcome(Outcome::Done));
+    peer.reply_nth(1, HostReply::Outcome(CommandOutcome::Done));
     peer.expect(&[]);
-    peer.answer(Reply::Outcome(Outcome::Done));
+    peer.reply(HostReply::Outcome(CommandOutcome::Done));
     peer.expect(&[
         M(1, Method::QueueBindOk),
         M(
@@ -344,16 +350,20 @@ fn a_refusal_in_the_pipeline_comes_after_the_answers_before_it() {
 }
 
 #[test]
-fn an_answer_that_does_not_fit_is_an_internal_error() {
-    for reply in [Reply::Done, Reply::Empty, Reply::Outcome(Outcome::Retry)] {
+fn mismatched_host_reply_is_internal_error() {
+    for reply in [
+        HostReply::Done,
+        HostReply::Empty,
+        HostReply::Outcome(CommandOutcome::Retry),
+    ] {
         let mut peer = Peer::open();
         peer.method(1, bind("q1", "k"));
-        peer.answer(reply);
+        peer.reply(reply);
         let out = std::mem::take(peer.session.out());
-        let said = crate::peer::frames(&out);
+        let written = crate::peer::frames(&out);
         assert!(
-            matches!(&said[..], [M(0, Method::ConnectionClose(c))] if c.reply_code == 541),
-            "{said:?}"
+            matches!(&written[..], [M(0, Method::ConnectionClose(c))] if c.reply_code == 541),
+            "{written:?}"
         );
     }
 }

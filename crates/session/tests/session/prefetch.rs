@@ -5,7 +5,7 @@ use crate::rng::Rng;
 use std::collections::{BTreeMap, VecDeque};
 use warren_protocol as wire;
 use warren_protocol::{BasicAck, BasicQos, Method};
-use warren_session::{Delivered, Reply, Request};
+use warren_session::{ConsumerDelivery, HostReply, HostRequest};
 
 fn qos(prefetch_count: u16, global: bool) -> BasicQos {
     BasicQos {
@@ -17,24 +17,24 @@ fn qos(prefetch_count: u16, global: bool) -> BasicQos {
 
 fn subscribe(peer: &mut Peer, tag: &str, no_ack: bool) -> (u32, u32, bool) {
     peer.method(1, consume(tag, no_ack));
-    let Request::Consume {
+    let HostRequest::Consume {
         consumer,
         subscription,
         ..
-    } = peer.host.asked[0].2.clone()
+    } = peer.host.pending[0].2.clone()
     else {
         panic!()
     };
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.session.out().clear();
-    (consumer, subscription.prefetch, subscription.by_leave)
+    (consumer, subscription.prefetch, subscription.needs_permits)
 }
 
 #[test]
-fn prefetch_is_for_consumers_to_come_and_the_shared_limit_for_all() {
+fn prefetch_applies_to_new_consumers_and_global_prefetch_to_all() {
     let mut peer = Peer::open();
-    let (a, prefetch, by_leave) = subscribe(&mut peer, "a", false);
-    assert_eq!((prefetch, by_leave), (0, false));
+    let (a, prefetch, needs_permits) = subscribe(&mut peer, "a", false);
+    assert_eq!((prefetch, needs_permits), (0, false));
     peer.method(1, qos(5, false));
     peer.expect(&[M(1, Method::BasicQosOk)]);
     let (b, prefetch, _) = subscribe(&mut peer, "b", false);
@@ -47,11 +47,11 @@ fn prefetch_is_for_consumers_to_come_and_the_shared_limit_for_all() {
     peer.method(1, qos(15, true));
     assert_eq!(
         peer.calls(),
-        [a, b, no_ack].map(|consumer| Call::ByLeave(consumer, true)),
+        [a, b, no_ack].map(|consumer| Call::NeedsPermits(consumer, true)),
         "not {number}"
     );
-    let (_, prefetch, by_leave) = subscribe(&mut peer, "c", false);
-    assert_eq!((prefetch, by_leave), (5, true));
+    let (_, prefetch, needs_permits) = subscribe(&mut peer, "c", false);
+    assert_eq!((prefetch, needs_permits), (5, true));
     peer.calls();
     peer.method(1, qos(16, true));
     assert_eq!(peer.calls(), [], "only on and off concern the owners");
@@ -60,39 +60,39 @@ fn prefetch_is_for_consumers_to_come_and_the_shared_limit_for_all() {
 }
 
 #[test]
-fn a_prefetch_for_consumers_to_come_lifts_the_shared_limit() {
+fn per_consumer_prefetch_clears_global_prefetch() {
     let mut peer = Peer::open();
     peer.method(1, qos(15, true));
-    let (a, _, by_leave) = subscribe(&mut peer, "a", false);
-    assert!(by_leave);
+    let (a, _, needs_permits) = subscribe(&mut peer, "a", false);
+    assert!(needs_permits);
     peer.calls();
     peer.method(1, qos(10, false));
     peer.expect(&[M(1, Method::BasicQosOk)]);
-    assert_eq!(peer.calls(), [Call::ByLeave(a, false)]);
-    let (_, prefetch, by_leave) = subscribe(&mut peer, "b", false);
-    assert_eq!((prefetch, by_leave), (10, false));
+    assert_eq!(peer.calls(), [Call::NeedsPermits(a, false)]);
+    let (_, prefetch, needs_permits) = subscribe(&mut peer, "b", false);
+    assert_eq!((prefetch, needs_permits), (10, false));
 }
 
 #[test]
-fn raising_the_limit_or_an_ack_grants_at_once() {
+fn ack_or_higher_limit_grants_permits_immediately() {
     let mut peer = Peer::open();
     peer.method(1, qos(15, true));
     let (a, ..) = subscribe(&mut peer, "a", false);
     let (b, ..) = subscribe(&mut peer, "b", false);
     peer.calls();
-    peer.session.wants_leave(a, &mut peer.host);
-    peer.session.wants_leave(b, &mut peer.host);
+    peer.session.request_permits(a, &mut peer.host);
+    peer.session.request_permits(b, &mut peer.host);
     assert_eq!(peer.calls(), [Call::Grant(a, 15)]);
     for position in 0..10 {
         peer.deliver(a, position, false);
     }
-    peer.session.leave_back(a, 5, &mut peer.host);
+    peer.session.return_permits(a, 5, &mut peer.host);
     assert_eq!(peer.calls(), [Call::Grant(b, 5)]);
     for position in 0..5 {
         peer.deliver(b, position, false);
     }
-    peer.session.wants_leave(b, &mut peer.host);
-    peer.session.wants_leave(b, &mut peer.host);
+    peer.session.request_permits(b, &mut peer.host);
+    peer.session.request_permits(b, &mut peer.host);
     assert_eq!(peer.calls(), []);
     peer.method(
         1,
@@ -109,21 +109,21 @@ fn raising_the_limit_or_an_ack_grants_at_once() {
         ]
     );
     peer.deliver(b, 6, false);
-    peer.session.wants_leave(b, &mut peer.host);
+    peer.session.request_permits(b, &mut peer.host);
     peer.method(1, qos(20, true));
     assert_eq!(peer.calls(), [Call::Grant(b, 5)]);
 }
 
 #[test]
-fn who_does_not_acknowledge_waits_while_the_limit_is_used_up_and_uses_none_of_it() {
+fn no_ack_consumer_waits_for_permits_without_using_limit() {
     let mut peer = Peer::open();
     peer.method(1, qos(2, true));
     let (a, ..) = subscribe(&mut peer, "a", false);
-    let (b, _, by_leave) = subscribe(&mut peer, "b", true);
-    assert!(by_leave);
+    let (b, _, needs_permits) = subscribe(&mut peer, "b", true);
+    assert!(needs_permits);
     peer.calls();
-    peer.session.wants_leave(a, &mut peer.host);
-    peer.session.wants_leave(b, &mut peer.host);
+    peer.session.request_permits(a, &mut peer.host);
+    peer.session.request_permits(b, &mut peer.host);
     assert_eq!(peer.calls(), [Call::Grant(a, 2)]);
     peer.deliver(a, 1, false);
     peer.deliver(a, 2, false);
@@ -135,92 +135,92 @@ fn who_does_not_acknowledge_waits_while_the_limit_is_used_up_and_uses_none_of_it
     peer.method(1, ack);
     let settled = Call::Settle(a, 1, warren_model::Settlement::Accept);
     assert_eq!(peer.calls(), [settled, Call::Grant(b, 1)]);
-    peer.session.wants_leave(a, &mut peer.host);
+    peer.session.request_permits(a, &mut peer.host);
     assert_eq!(peer.calls(), []);
     peer.deliver(b, 1, false);
     assert_eq!(peer.calls(), [Call::Grant(a, 1)]);
 }
 
 /// One queue and its one consumer, as its owner sees them; messages between it and the session take their time.
-struct Owner {
+struct LeaderModel {
     ready: u64,
     taken: u64,
     prefetch: u32,
     no_ack: bool,
     unacked: u32,
-    by_leave: bool,
-    asked: bool,
+    needs_permits: bool,
+    requested: bool,
     active: bool,
-    to_session: VecDeque<Up>,
-    to_owner: VecDeque<Down>,
+    to_session: VecDeque<ToSession>,
+    to_leader: VecDeque<ToLeader>,
 }
 
-enum Up {
+enum ToSession {
     Deliver(u64),
-    Ask,
-    Back(u32),
+    RequestPermits,
+    ReturnPermits(u32),
     CancelDone(u64),
 }
 
-enum Down {
+enum ToLeader {
     Grant(u32),
-    ByLeave(bool),
+    NeedsPermits(bool),
     Settled,
     Cancel(u64),
 }
 
-impl Owner {
-    fn able(&self) -> bool {
+impl LeaderModel {
+    fn can_deliver(&self) -> bool {
         self.active && self.ready > 0 && (self.prefetch == 0 || self.unacked < self.prefetch)
     }
 
-    fn take(&mut self, mut leave: u32) -> u32 {
-        while self.able() && (!self.by_leave || leave > 0) {
+    fn deliver_ready(&mut self, mut permits: u32) -> u32 {
+        while self.can_deliver() && (!self.needs_permits || permits > 0) {
             self.ready -= 1;
             self.taken += 1;
             self.unacked += u32::from(!self.no_ack);
-            leave -= u32::from(self.by_leave);
-            self.to_session.push_back(Up::Deliver(self.taken));
+            permits -= u32::from(self.needs_permits);
+            self.to_session.push_back(ToSession::Deliver(self.taken));
         }
-        leave
+        permits
     }
 
-    fn ask(&mut self) {
-        if self.able() && self.by_leave && !self.asked {
-            self.asked = true;
-            self.to_session.push_back(Up::Ask);
+    fn request_permits(&mut self) {
+        if self.can_deliver() && self.needs_permits && !self.requested {
+            self.requested = true;
+            self.to_session.push_back(ToSession::RequestPermits);
         }
     }
 
-    fn hear(&mut self, down: Down) {
+    fn handle(&mut self, down: ToLeader) {
         match down {
-            Down::Grant(count) if self.active && self.by_leave => {
-                self.asked = false;
-                let unused = self.take(count);
+            ToLeader::Grant(count) if self.active && self.needs_permits => {
+                self.requested = false;
+                let unused = self.deliver_ready(count);
                 if unused > 0 {
-                    self.to_session.push_back(Up::Back(unused));
+                    self.to_session.push_back(ToSession::ReturnPermits(unused));
                 }
             }
-            Down::Grant(count) => self.to_session.push_back(Up::Back(count)),
-            Down::ByLeave(by_leave) => {
-                if self.active && self.by_leave != by_leave {
-                    (self.by_leave, self.asked) = (by_leave, false);
+            ToLeader::Grant(count) => self.to_session.push_back(ToSession::ReturnPermits(count)),
+            ToLeader::NeedsPermits(needs_permits) => {
+                if self.active && self.needs_permits != needs_permits {
+                    (self.needs_permits, self.requested) = (needs_permits, false);
                 }
             }
-            Down::Settled => self.unacked -= 1,
-            Down::Cancel(id) => {
+            ToLeader::Settled => self.unacked -= 1,
+            ToLeader::Cancel(id) => {
                 self.active = false;
-                self.to_session.push_back(Up::CancelDone(id));
+                self.to_session.push_back(ToSession::CancelDone(id));
             }
         }
-        self.take(0);
-        self.ask();
+        self.deliver_ready(0);
+        self.request_permits();
     }
 }
 
-struct World {
+struct PrefetchModel {
     peer: Peer,
-    owners: BTreeMap<u32, Owner>,
+    leaders: BTreeMap<u32, LeaderModel>,
     tags: BTreeMap<u32, String>,
     /// Open delivery tags and their consumers.
     open: VecDeque<(u64, u32)>,
@@ -237,7 +237,7 @@ struct World {
     delivered: u64,
 }
 
-impl World {
+impl PrefetchModel {
     fn new(prefetch: u16, limit: u32, strict: bool) -> Self {
         let mut peer = Peer::open();
         peer.method(1, qos(prefetch, false));
@@ -245,7 +245,7 @@ impl World {
         peer.session.out().clear();
         Self {
             peer,
-            owners: BTreeMap::new(),
+            leaders: BTreeMap::new(),
             tags: BTreeMap::new(),
             open: VecDeque::new(),
             limit,
@@ -263,39 +263,39 @@ impl World {
         if !self.strict {
             self.peer.method(1, qos(prefetch, false));
             self.peer.method(1, qos(self.limit as u16, true));
-            self.calls();
+            self.forward_calls();
         }
         self.made += 1;
         let tag = format!("t{}", self.made);
         let no_ack = self.made.is_multiple_of(4);
-        let (number, prefetch, by_leave) = subscribe(&mut self.peer, &tag, no_ack);
+        let (number, prefetch, needs_permits) = subscribe(&mut self.peer, &tag, no_ack);
         self.peer.calls();
-        let owner = Owner {
+        let leader = LeaderModel {
             ready,
             taken: 0,
             prefetch,
             no_ack,
             unacked: 0,
-            by_leave,
-            asked: false,
+            needs_permits,
+            requested: false,
             active: true,
             to_session: VecDeque::new(),
-            to_owner: VecDeque::new(),
+            to_leader: VecDeque::new(),
         };
-        self.owners.insert(number, owner);
+        self.leaders.insert(number, leader);
         self.tags.insert(number, tag);
         self.poke(number);
     }
 
     fn poke(&mut self, number: u32) {
-        if let Some(owner) = self.owners.get_mut(&number) {
-            owner.take(0);
-            owner.ask();
+        if let Some(leader) = self.leaders.get_mut(&number) {
+            leader.deliver_ready(0);
+            leader.request_permits();
         }
     }
 
     /// Hands the host's calls to the owners.
-    fn calls(&mut self) {
+    fn forward_calls(&mut self) {
         for call in self.peer.calls() {
             let (number, down) = match call {
                 Call::Grant(number, count) => {
@@ -306,20 +306,22 @@ impl World {
                         "{used} of {}",
                         self.limit
                     );
-                    (number, Down::Grant(count))
+                    (number, ToLeader::Grant(count))
                 }
-                Call::ByLeave(number, by_leave) => (number, Down::ByLeave(by_leave)),
-                Call::Settle(number, ..) => (number, Down::Settled),
-                Call::Request(_, Request::Cancel { consumer }) => {
-                    let (_, id, _) = self.peer.host.asked.pop_front().unwrap();
+                Call::NeedsPermits(number, needs_permits) => {
+                    (number, ToLeader::NeedsPermits(needs_permits))
+                }
+                Call::Settle(number, ..) => (number, ToLeader::Settled),
+                Call::Request(_, HostRequest::Cancel { consumer }) => {
+                    let (_, id, _) = self.peer.host.pending.pop_front().unwrap();
                     self.cancelling = true;
-                    (consumer, Down::Cancel(id))
+                    (consumer, ToLeader::Cancel(id))
                 }
                 Call::Credit(..) => continue,
                 other => panic!("{other:?}"),
             };
-            if let Some(owner) = self.owners.get_mut(&number) {
-                owner.to_owner.push_back(down);
+            if let Some(leader) = self.leaders.get_mut(&number) {
+                leader.to_leader.push_back(down);
             }
         }
     }
@@ -327,12 +329,12 @@ impl World {
     /// One message between an owner and the session goes its way; false if none is under way.
     fn step(&mut self, rng: &mut Rng) -> bool {
         let busy: Vec<(u32, bool)> = self
-            .owners
+            .leaders
             .iter()
             .flat_map(|(n, o)| {
                 [
                     (!o.to_session.is_empty()).then_some((*n, true)),
-                    (!o.to_owner.is_empty()).then_some((*n, false)),
+                    (!o.to_leader.is_empty()).then_some((*n, false)),
                 ]
             })
             .flatten()
@@ -341,17 +343,17 @@ impl World {
             return false;
         }
         let (number, up) = busy[rng.below(busy.len())];
-        let owner = self.owners.get_mut(&number).unwrap();
+        let leader = self.leaders.get_mut(&number).unwrap();
         if !up {
-            let down = owner.to_owner.pop_front().unwrap();
-            owner.hear(down);
+            let down = leader.to_leader.pop_front().unwrap();
+            leader.handle(down);
             return true;
         }
         let (session, host) = (&mut self.peer.session, &mut self.peer.host);
-        match owner.to_session.pop_front().unwrap() {
-            Up::Deliver(position) => {
+        match leader.to_session.pop_front().unwrap() {
+            ToSession::Deliver(position) => {
                 session.deliver(
-                    &Delivered {
+                    &ConsumerDelivery {
                         consumer: number,
                         position,
                         redelivered: false,
@@ -361,7 +363,7 @@ impl World {
                 );
                 self.last_tag += 1;
                 self.delivered += 1;
-                if !owner.no_ack {
+                if !leader.no_ack {
                     self.open.push_back((self.last_tag, number));
                 }
                 if let Some(out) = self.out.get_mut(&number) {
@@ -369,22 +371,22 @@ impl World {
                 }
                 assert!(!self.strict || self.open.len() as u32 <= self.limit);
             }
-            Up::Ask => session.wants_leave(number, host),
-            Up::Back(unused) => {
+            ToSession::RequestPermits => session.request_permits(number, host),
+            ToSession::ReturnPermits(unused) => {
                 if let Some(out) = self.out.get_mut(&number) {
                     *out = out.saturating_sub(unused);
                 }
-                session.leave_back(number, unused, host);
+                session.return_permits(number, unused, host);
             }
-            Up::CancelDone(id) => {
+            ToSession::CancelDone(id) => {
                 self.out.remove(&number);
                 self.cancelling = false;
-                session.reply(1, id, Reply::Done, host);
+                session.reply(1, id, HostReply::Done, host);
             }
         }
         self.peer.send(&[]);
         self.peer.session.out().clear();
-        self.calls();
+        self.forward_calls();
         true
     }
 
@@ -400,14 +402,14 @@ impl World {
                     },
                 );
             }
-            4 if self.owners.len() < 12 => {
+            4 if self.leaders.len() < 12 => {
                 self.consumer(rng.below(4) as u16, 1 + rng.below(40) as u64)
             }
             5 => {
-                for (_, owner) in self.owners.iter_mut() {
-                    owner.ready += rng.below(5) as u64;
+                for (_, leader) in self.leaders.iter_mut() {
+                    leader.ready += rng.below(5) as u64;
                 }
-                let numbers: Vec<u32> = self.owners.keys().copied().collect();
+                let numbers: Vec<u32> = self.leaders.keys().copied().collect();
                 numbers.into_iter().for_each(|n| self.poke(n));
             }
             6 => {
@@ -425,9 +427,11 @@ impl World {
                 if rng.one_in(2) {
                     // The owner is gone, with all that was under way. The client may still settle
                     // the deliveries that it holds.
-                    self.owners.remove(&number);
+                    self.leaders.remove(&number);
                     self.out.remove(&number);
-                    self.peer.session.cancelled(number, &mut self.peer.host);
+                    self.peer
+                        .session
+                        .cancel_consumer(number, &mut self.peer.host);
                 } else {
                     self.peer.method(
                         1,
@@ -444,32 +448,34 @@ impl World {
             }
             9 => {
                 // A new owner takes over: whatever leave the old one had is void.
-                if let Some((&number, owner)) = self.owners.iter_mut().nth(rng.below(12)) {
-                    owner.to_owner.retain(|d| !matches!(d, Down::Grant(_)));
-                    owner
-                        .to_session
-                        .retain(|u| !matches!(u, Up::Back(_) | Up::Ask));
-                    owner.asked = false;
+                if let Some((&number, leader)) = self.leaders.iter_mut().nth(rng.below(12)) {
+                    leader
+                        .to_leader
+                        .retain(|d| !matches!(d, ToLeader::Grant(_)));
+                    leader.to_session.retain(|u| {
+                        !matches!(u, ToSession::ReturnPermits(_) | ToSession::RequestPermits)
+                    });
+                    leader.requested = false;
                     self.out.remove(&number);
                     self.peer
                         .session
-                        .leave_back(number, u32::MAX, &mut self.peer.host);
-                    owner.ask();
+                        .return_permits(number, u32::MAX, &mut self.peer.host);
+                    leader.request_permits();
                 }
             }
             _ => {}
         }
-        self.calls();
+        self.forward_calls();
         self.peer.session.out().clear();
     }
 
     /// With nothing under way: either the limit is used up, or nobody could take anything.
-    fn check_rest(&self, seed: u64) {
+    fn check_no_starvation(&self, seed: u64) {
         let used = self.open.len() as u32;
         if self.limit == 0 || used < self.limit {
-            for (number, owner) in &self.owners {
+            for (number, leader) in &self.leaders {
                 assert!(
-                    !owner.able(),
+                    !leader.can_deliver(),
                     "seed {seed}: consumer {number} starves with {used} of {} used",
                     self.limit
                 );
@@ -479,13 +485,13 @@ impl World {
 
     fn run_until_quiet(&mut self, rng: &mut Rng, seed: u64) {
         while self.step(rng) {}
-        self.check_rest(seed);
+        self.check_no_starvation(seed);
     }
 }
 
 fn run(seed: u64, strict: bool) -> u64 {
     let mut rng = Rng(seed);
-    let mut world = World::new(rng.below(4) as u16, 1 + rng.below(6) as u32, strict);
+    let mut world = PrefetchModel::new(rng.below(4) as u16, 1 + rng.below(6) as u32, strict);
     for _ in 0..400 {
         for _ in 0..rng.below(6) {
             world.step(&mut rng);
@@ -507,11 +513,11 @@ fn run(seed: u64, strict: bool) -> u64 {
                 multiple: false,
             },
         );
-        world.calls();
+        world.forward_calls();
         world.run_until_quiet(&mut rng, seed);
     }
     assert!(
-        world.owners.values().all(|o| !o.active || o.ready == 0),
+        world.leaders.values().all(|o| !o.active || o.ready == 0),
         "seed {seed}"
     );
     assert_eq!(world.peer.session.phase(), warren_session::Phase::Running);
@@ -519,13 +525,13 @@ fn run(seed: u64, strict: bool) -> u64 {
 }
 
 #[test]
-fn the_shared_limit_is_never_overrun_and_nobody_starves() {
+fn global_prefetch_is_never_exceeded_and_no_consumer_starves() {
     let delivered: u64 = (0..300).map(|seed| run(seed, true)).sum();
     assert!(delivered > 30_000, "{delivered}");
 }
 
 #[test]
-fn lifting_the_limit_and_losing_owners_leaks_no_leave() {
+fn clearing_limit_and_losing_leaders_leaks_no_permits() {
     let delivered: u64 = (0..300).map(|seed| run(seed, false)).sum();
     assert!(delivered > 30_000, "{delivered}");
 }

@@ -21,7 +21,7 @@ fn with_properties(properties: &[u8]) -> Vec<u8> {
     )
 }
 
-fn returned<'a>(channel: u16) -> crate::peer::Say<'a> {
+fn returned<'a>(channel: u16) -> crate::peer::Frame<'a> {
     M(
         channel,
         wire::BasicReturn {
@@ -35,7 +35,7 @@ fn returned<'a>(channel: u16) -> crate::peer::Say<'a> {
 }
 
 #[test]
-fn a_return_is_complete_and_precedes_the_ack_that_covers_it() {
+fn return_is_complete_and_precedes_its_ack() {
     let mut peer = Peer::open_with(&[], 4096);
     peer.send(&publish(1, "x", "before", false, b"does not count"));
     peer.method(1, wire::ConfirmSelect { no_wait: false });
@@ -75,7 +75,7 @@ fn a_return_is_complete_and_precedes_the_ack_that_covers_it() {
 
 /// Every publish gets exactly one answer, acks never overtake returns, and clients that sort answers come to the same as those that take them as they come.
 #[test]
-fn answers_to_a_thousand_publishes() {
+fn random_outcomes_confirm_each_publish_exactly_once() {
     for seed in 0..60 {
         let mut rng = Rng(seed);
         let mut peer = Peer::open();
@@ -100,7 +100,7 @@ fn answers_to_a_thousand_publishes() {
             expected.insert(number, ok);
         }
         let mut rest = &bytes[..];
-        let (mut said, mut offered) = (Vec::new(), 0);
+        let (mut written, mut offered) = (Vec::new(), 0);
         while !rest.is_empty() || !outcomes.is_empty() {
             if !rest.is_empty() && rng.one_in(2) {
                 let (read, others) = rest.split_at((1 + rng.below(4000)).min(rest.len()));
@@ -119,18 +119,18 @@ fn answers_to_a_thousand_publishes() {
                 }
             }
             peer.session.flush_confirms();
-            said.append(peer.session.out());
+            written.append(peer.session.out());
         }
-        check_answers(&frames(&said), &expected, seed);
+        check_confirms(&frames(&written), &expected, seed);
     }
 }
 
-fn check_answers(said: &[crate::peer::Say<'_>], expected: &BTreeMap<u64, bool>, seed: u64) {
+fn check_confirms(written: &[crate::peer::Frame<'_>], expected: &BTreeMap<u64, bool>, seed: u64) {
     let mut at_once = BTreeMap::new();
     let (mut sorted, mut ahead, mut next) = (BTreeMap::new(), BTreeMap::new(), 1);
     let mut returned = Vec::new();
-    for say in said {
-        match say {
+    for item in written {
+        match item {
             M(
                 1,
                 Method::BasicAck(wire::BasicAck {
@@ -197,7 +197,7 @@ fn check_answers(said: &[crate::peer::Say<'_>], expected: &BTreeMap<u64, bool>, 
 }
 
 #[test]
-fn what_a_publish_may_not_carry_closes_the_channel() {
+fn invalid_properties_are_refused() {
     let expiration = |text: &str| {
         let mut properties = Vec::new();
         Properties {
@@ -276,7 +276,7 @@ fn what_a_publish_may_not_carry_closes_the_channel() {
 }
 
 #[test]
-fn a_body_is_as_long_as_announced_and_no_longer_than_allowed() {
+fn body_must_match_header_and_size_limit() {
     let header = |size: u64| {
         let mut header = vec![2, 0, 1, 0, 0, 0, 14, 0, 60, 0, 0];
         header.extend(size.to_be_bytes());
@@ -351,7 +351,7 @@ fn a_body_is_as_long_as_announced_and_no_longer_than_allowed() {
 }
 
 #[test]
-fn a_held_publish_is_taken_once_when_the_host_can() {
+fn deferred_publish_is_accepted_once_when_host_is_ready() {
     for whole in [true, false] {
         let mut peer = Peer::open();
         peer.open_channel(2);
@@ -359,7 +359,7 @@ fn a_held_publish_is_taken_once_when_the_host_can() {
             .into_iter()
             .chain(publish(1, "x", "k", false, b""))
             .collect::<Vec<u8>>();
-        peer.host.hold = true;
+        peer.host.defer_all = true;
         if whole {
             peer.send(&two);
             assert_eq!(peer.unread(), two.len(), "nothing is consumed");
@@ -375,7 +375,7 @@ fn a_held_publish_is_taken_once_when_the_host_can() {
             peer.send(&[]);
         }
         assert_eq!(peer.calls(), []);
-        peer.host.hold = false;
+        peer.host.defer_all = false;
         peer.send(&[]);
         let bodies: Vec<usize> = peer
             .calls()
@@ -394,7 +394,7 @@ fn a_held_publish_is_taken_once_when_the_host_can() {
 }
 
 #[test]
-fn what_has_arrived_of_publishes_is_counted_and_waits_without_room() {
+fn partial_publishes_are_counted_and_wait_for_memory() {
     let mut peer = Peer::open();
     for channel in 2..=4 {
         peer.open_channel(channel);
@@ -424,17 +424,17 @@ fn what_has_arrived_of_publishes_is_counted_and_waits_without_room() {
     assert_eq!(peer.session.unfinished_bytes(), 2 * 1002);
     assert_eq!(peer.calls().len(), 2);
     // One that the host holds back is kept as far as it was before its last frame.
-    peer.host.hold = true;
+    peer.host.defer_all = true;
     peer.send(&parts[2]);
     assert_eq!(peer.session.unfinished_bytes(), 2 * 1002);
-    peer.host.hold = false;
+    peer.host.defer_all = false;
     peer.send(&parts[3]);
     assert_eq!(peer.session.unfinished_bytes(), 0);
     assert_eq!(peer.calls().len(), 2);
 }
 
 #[test]
-fn a_publish_held_in_the_backlog_goes_on_with_resume() {
+fn resume_retries_deferred_publish_in_backlog() {
     let mut peer = Peer::open();
     peer.method(
         1,
@@ -451,12 +451,12 @@ fn a_publish_held_in_the_backlog_goes_on_with_resume() {
         ]
         .concat(),
     );
-    peer.host.hold = true;
-    peer.answer_all();
+    peer.host.defer_all = true;
+    peer.reply_all();
     peer.expect(&[M(1, wire::QueuePurgeOk { message_count: 4 }.into())]);
     peer.send(&publish(1, "x", "k", false, b"three"));
     assert!(peer.session.has_backlog() && peer.unread() == 0);
-    peer.host.hold = false;
+    peer.host.defer_all = false;
     peer.host.calls.clear();
     peer.session.resume(&mut peer.host);
     let bodies: Vec<Vec<u8>> = peer
@@ -476,7 +476,7 @@ fn a_publish_held_in_the_backlog_goes_on_with_resume() {
 }
 
 #[test]
-fn without_routing_confirmed_publishes_are_nacked_and_others_end_the_connection() {
+fn unavailable_routing_nacks_publish_or_closes_connection() {
     let mut peer = Peer::open();
     peer.method(1, wire::ConfirmSelect { no_wait: true });
     peer.send(&publish(1, "down", "k", true, b"1"));
@@ -496,7 +496,7 @@ fn without_routing_confirmed_publishes_are_nacked_and_others_end_the_connection(
 }
 
 #[test]
-fn no_agreed_limit_still_bounds_a_frame_by_the_largest_message() {
+fn unlimited_frame_max_is_capped_at_message_max() {
     let limits = warren_session::Limits {
         frame_max: 0,
         message_max: 1_000_000,

@@ -45,7 +45,7 @@ fn request(peer: &mut Peer, channel: u16, reply_to: &str) {
 }
 
 #[test]
-fn requests_of_the_consumers_channel_carry_its_address() {
+fn publish_on_consumer_channel_carries_reply_address() {
     let mut peer = caller();
     for (given, carried) in [(REPLY_TO, ADDRESS), ("a-queue", "a-queue")] {
         request(&mut peer, 1, given);
@@ -60,7 +60,7 @@ fn requests_of_the_consumers_channel_carry_its_address() {
 }
 
 #[test]
-fn replies_end_with_their_consumer() {
+fn replies_are_dropped_after_consumer_is_cancelled() {
     let mut peer = caller();
     let consumer_tag = short("r");
     peer.session.deliver_reply(1, ADDRESS, &[0, 0], b"pong");
@@ -79,7 +79,7 @@ fn replies_end_with_their_consumer() {
             no_wait: true,
         },
     );
-    peer.answer_all();
+    peer.reply_all();
     peer.session.deliver_reply(1, ADDRESS, &[0, 0], b"late");
     request(&mut peer, 1, REPLY_TO);
     peer.expect_channel_close(1, 406, NO_CONSUMER, (60, 40));

@@ -2,7 +2,7 @@
 
 use crate::peer::{Peer, publish};
 use warren_protocol as wire;
-use warren_session::{ChannelStatus, MessageCounts, Reply};
+use warren_session::{ChannelStatus, HostReply, MessageCounts};
 
 fn channel(peer: &Peer, number: u16) -> ChannelStatus {
     let found = peer.session.channels().find(|c| c.number == number);
@@ -10,7 +10,7 @@ fn channel(peer: &Peer, number: u16) -> ChannelStatus {
 }
 
 #[test]
-fn a_channel_counts_what_it_did_and_the_session_keeps_it() {
+fn session_counts_include_closed_channels() {
     let mut peer = Peer::open();
     peer.method(1, wire::ConfirmSelect { no_wait: true });
     peer.send(&publish(1, "x", "k", true, b"1"));
@@ -39,7 +39,7 @@ fn a_channel_counts_what_it_did_and_the_session_keeps_it() {
             no_ack: true,
         },
     );
-    peer.answer(Reply::Empty);
+    peer.reply(HostReply::Empty);
     let counts = MessageCounts {
         publish: 3,
         confirm: 3,
@@ -66,12 +66,12 @@ fn a_channel_counts_what_it_did_and_the_session_keeps_it() {
 }
 
 #[test]
-fn what_is_recent_begins_at_the_mark_before_the_last() {
+fn recent_counts_start_at_second_last_sample() {
     let mut peer = Peer::open();
     let recent = |peer: &Peer| channel(peer, 1).recent.publish;
-    for (marks, expected) in [(0, 1), (1, 2), (1, 2), (1, 2), (2, 1)] {
-        for _ in 0..marks {
-            peer.session.mark();
+    for (samples, expected) in [(0, 1), (1, 2), (1, 2), (1, 2), (2, 1)] {
+        for _ in 0..samples {
+            peer.session.sample_counts();
         }
         peer.send(&publish(1, "x", "k", false, b""));
         assert_eq!(recent(&peer), expected);
@@ -79,7 +79,7 @@ fn what_is_recent_begins_at_the_mark_before_the_last() {
 }
 
 #[test]
-fn only_consumers_that_the_client_knows_of_are_told() {
+fn consumer_is_listed_only_after_consume_ok() {
     let mut peer = Peer::open();
     let tags = |peer: &Peer| -> Vec<(u16, Vec<u8>, bool)> {
         let all = peer.session.consumers();
@@ -88,7 +88,7 @@ fn only_consumers_that_the_client_knows_of_are_told() {
     peer.consume(1, "a", true);
     peer.method(1, crate::peer::consume("b", false));
     assert_eq!(tags(&peer), [(1, b"a".to_vec(), true)]);
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     assert_eq!(
         tags(&peer),
         [(1, b"a".to_vec(), true), (1, b"b".to_vec(), false)]

@@ -3,7 +3,7 @@
 use crate::peer::*;
 use warren_model::{Refusal, Settlement};
 use warren_protocol::{self as wire, Method};
-use warren_session::{Reply, Request};
+use warren_session::{HostReply, HostRequest};
 
 /// Channel 1 is transactional, and consumer 1 holds positions 11 to 14 under tags 1 to 4.
 fn selected() -> Peer {
@@ -33,7 +33,7 @@ fn accepted(position: u64) -> Call {
 }
 
 #[test]
-fn a_commit_settles_when_its_publishes_are_safe() {
+fn commit_settles_after_publishes_are_accepted() {
     let mut peer = selected();
     ack(&mut peer, 2, true);
     peer.send(&publish(1, "x1", "k", false, b"a"));
@@ -44,10 +44,10 @@ fn a_commit_settles_when_its_publishes_are_safe() {
         peer.calls(),
         [
             Call::Stage(1, b"a".into()),
-            Call::Request(1, Request::Commit)
+            Call::Request(1, HostRequest::Commit)
         ]
     );
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect(&[M(1, Method::TxCommitOk)]);
     assert_eq!(
         peer.calls(),
@@ -58,7 +58,7 @@ fn a_commit_settles_when_its_publishes_are_safe() {
 }
 
 #[test]
-fn a_rollback_opens_tags_again_and_drops_returns() {
+fn rollback_restores_tags_and_drops_returns() {
     let mut peer = selected();
     ack(&mut peer, 3, false);
     ack(&mut peer, 1, false);
@@ -67,13 +67,13 @@ fn a_rollback_opens_tags_again_and_drops_returns() {
     assert_eq!(peer.calls().pop(), Some(Call::RollBack(1)));
     ack(&mut peer, 3, true);
     peer.method(1, Method::TxCommit);
-    peer.answer(Reply::Done);
+    peer.reply(HostReply::Done);
     peer.expect(&[M(1, Method::TxRollbackOk), M(1, Method::TxCommitOk)]);
     assert_eq!(peer.calls()[1..], [11, 12, 13].map(accepted));
 }
 
 #[test]
-fn a_tag_is_used_up_at_once() {
+fn tag_cannot_be_settled_twice_in_transaction() {
     let mut peer = selected();
     ack(&mut peer, 2, false);
     ack(&mut peer, 2, false);
@@ -87,21 +87,22 @@ fn a_tag_is_used_up_at_once() {
 }
 
 #[test]
-fn a_new_leader_hears_of_messages_whose_acks_are_not_committed() {
+fn uncommitted_acks_are_reported_as_unacked() {
     let mut peer = selected();
     ack(&mut peer, 0, true);
-    peer.session.lost(1, &[12]);
-    let mut held = Vec::new();
-    peer.session.each_held(|_, position, _| held.push(position));
-    assert_eq!(held, [11, 13, 14]);
+    peer.session.mark_deliveries_lost(1, &[12]);
+    let mut unacked = Vec::new();
+    peer.session
+        .for_each_unacked(|_, position, _| unacked.push(position));
+    assert_eq!(unacked, [11, 13, 14]);
 }
 
 #[test]
-fn a_partial_commit_settles_and_closes_the_channel() {
+fn partial_commit_settles_and_closes_channel() {
     let mut peer = selected();
     ack(&mut peer, 1, false);
     peer.method(1, Method::TxCommit);
-    peer.answer(Reply::Refused(Refusal::precondition_failed("partial")));
+    peer.reply(HostReply::Refused(Refusal::precondition_failed("partial")));
     peer.expect_channel_close(1, 406, "PRECONDITION_FAILED - partial", (90, 20));
     assert_eq!(peer.calls()[1], accepted(11));
 }

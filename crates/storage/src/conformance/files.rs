@@ -39,23 +39,23 @@ fn copy(from: &Path, to: &Path, rank: fn(&str) -> u32) -> std::io::Result<()> {
 }
 
 /// Flips a bit of a record wherever it is stored in the folder, in its byte at `at`.
-pub fn corrupt_record_in(folder: &Path, address: Address<'_>, at: usize) {
+pub fn corrupt_record_in(dir: &Path, address: Address<'_>, at: usize) {
     let mut flipped = 0;
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
         let ends = HEADER_BYTES..=bytes.len();
-        let places: Vec<usize> = ends
+        let offsets: Vec<usize> = ends
             .map(|end| end - HEADER_BYTES)
             .filter(|begin| is_record(&bytes[*begin..], address))
             .collect();
-        for place in &places {
-            bytes[place + at] ^= 0x10;
+        for offset in &offsets {
+            bytes[offset + at] ^= 0x10;
         }
-        if !places.is_empty() {
+        if !offsets.is_empty() {
             std::fs::write(&path, bytes).unwrap();
         }
-        flipped += places.len();
+        flipped += offsets.len();
     }
     assert!(flipped > 0, "{address:?} is nowhere");
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Answers, Harness, all, append, contents, entries, reopen};
+use super::{Completions, Harness, append, contents, entries, read_all, reopen};
 use crate::record::HEADER_BYTES;
-use crate::{LogBounds, LogEntry, Place, StorageError};
+use crate::{LogBounds, LogEntry, StorageError, StorageLocation};
 
 fn bounds(purged_through: u64, last: u64) -> LogBounds {
     LogBounds {
@@ -17,18 +17,18 @@ fn bounds(purged_through: u64, last: u64) -> LogBounds {
 }
 
 /// The answers of one group come in call order, whatever the calls are and whether they succeed.
-pub fn answers_come_in_order(harness: &dyn Harness) {
+pub fn callbacks_run_in_call_order(harness: &dyn Harness) {
     let storage = harness.open();
     let log = storage.log();
-    let mut answers = Answers::new();
+    let mut completions = Completions::new();
     let order = Arc::new(Mutex::new(Vec::new()));
     for round in 0..50u64 {
         for group in 0..3 {
             for step in 0..6u64 {
-                let (order, done) = (order.clone(), answers.done());
-                let done = Box::new(move |answer| {
+                let (order, done) = (order.clone(), completions.done());
+                let done = Box::new(move |result| {
                     order.lock().push((group, round * 6 + step));
-                    done(answer);
+                    done(result);
                 });
                 let first = round * 2 + 1;
                 match step {
@@ -42,7 +42,7 @@ pub fn answers_come_in_order(harness: &dyn Harness) {
             }
         }
     }
-    answers.wait(harness);
+    completions.wait(harness);
     for group in 0..3 {
         let of_group: Vec<u64> = order
             .lock()
@@ -53,10 +53,10 @@ pub fn answers_come_in_order(harness: &dyn Harness) {
         assert!(of_group.into_iter().eq(0..300), "group {group}");
         assert_eq!(log.bounds(group).unwrap(), bounds(49, 100));
     }
-    let refused = answers
-        .come
+    let refused = completions
+        .received
         .iter()
-        .filter(|(_, answer)| answer.is_err())
+        .filter(|(_, result)| result.is_err())
         .count();
     assert_eq!(refused, 150, "the second append of each round overlaps");
 }
@@ -65,30 +65,30 @@ pub fn answers_come_in_order(harness: &dyn Harness) {
 pub fn reads_see_appends_before_they_are_durable(harness: &dyn Harness) {
     let storage = harness.open();
     let log = storage.log();
-    let mut answers = Answers::new();
+    let mut completions = Completions::new();
     for index in 1..=100 {
-        log.append(1, entries(1, index..=index, 0), answers.done());
+        log.append(1, entries(1, index..=index, 0), completions.done());
         assert_eq!(
             log.read(1, index, index + 1, 0).unwrap(),
             entries(1, index..=index, 0)
         );
         assert_eq!(log.bounds(1).unwrap(), bounds(0, index));
-        log.put_record(1, "vote", contents(1, index, 0), answers.done());
+        log.put_record(1, "vote", contents(1, index, 0), completions.done());
         assert_eq!(
             log.get_record(1, "vote").unwrap(),
             Some(contents(1, index, 0))
         );
     }
-    log.truncate_after(1, 50, answers.done());
+    log.truncate_after(1, 50, completions.done());
     assert_eq!(log.bounds(1).unwrap(), bounds(0, 50));
-    log.purge(1, 10, answers.done());
-    assert_eq!(all(&*log, 1), entries(1, 11..=50, 0));
-    answers.all_ok(harness);
-    assert_eq!(all(&*log, 1), entries(1, 11..=50, 0));
+    log.purge(1, 10, completions.done());
+    assert_eq!(read_all(&*log, 1), entries(1, 11..=50, 0));
+    completions.all_ok(harness);
+    assert_eq!(read_all(&*log, 1), entries(1, 11..=50, 0));
 }
 
 /// An append with a gap, an overlap or index 0 writes nothing.
-pub fn appends_that_do_not_follow_are_refused(harness: &dyn Harness) {
+pub fn non_contiguous_append_is_refused(harness: &dyn Harness) {
     let storage = harness.open();
     let log = storage.log();
     append(harness, &*log, 1, entries(1, 1..=3, 0));
@@ -100,11 +100,11 @@ pub fn appends_that_do_not_follow_are_refused(harness: &dyn Harness) {
         (2, entries(2, 0..=1, 1), 1, 0),
     ];
     for (group, wrong, expected, got) in wrong {
-        let mut answers = Answers::new();
-        log.append(group, wrong, answers.done());
-        answers.wait(harness);
+        let mut completions = Completions::new();
+        log.append(group, wrong, completions.done());
+        completions.wait(harness);
         assert_eq!(
-            answers.come[0].1,
+            completions.received[0].1,
             Err(StorageError::OutOfOrder {
                 group,
                 expected,
@@ -115,7 +115,7 @@ pub fn appends_that_do_not_follow_are_refused(harness: &dyn Harness) {
     append(harness, &*log, 1, entries(1, 4..=5, 2));
     let storage = reopen(harness, storage);
     let expected = [entries(1, 1..=3, 0), entries(1, 4..=5, 2)].concat();
-    assert_eq!(all(&*storage.log(), 1), expected);
+    assert_eq!(read_all(&*storage.log(), 1), expected);
     assert_eq!(storage.log().bounds(2).unwrap(), bounds(0, 0));
 }
 
@@ -125,13 +125,13 @@ pub fn truncated_entries_are_replaced(harness: &dyn Harness) {
     let mut storage = harness.open();
     let log = storage.log();
     append(harness, &*log, 1, entries(1, 1..=200, 0));
-    let mut answers = Answers::new();
-    log.truncate_after(1, 60, answers.done());
-    log.append(1, entries(1, 61..=70, 1), answers.done());
-    log.truncate_after(1, 68, answers.done());
-    log.truncate_after(1, 1000, answers.done());
-    log.append(1, entries(1, 69..=69, 2), answers.done());
-    answers.all_ok(harness);
+    let mut completions = Completions::new();
+    log.truncate_after(1, 60, completions.done());
+    log.append(1, entries(1, 61..=70, 1), completions.done());
+    log.truncate_after(1, 68, completions.done());
+    log.truncate_after(1, 1000, completions.done());
+    log.append(1, entries(1, 69..=69, 2), completions.done());
+    completions.all_ok(harness);
     drop(log);
     let expected = [
         entries(1, 1..=60, 0),
@@ -139,15 +139,15 @@ pub fn truncated_entries_are_replaced(harness: &dyn Harness) {
         entries(1, 69..=69, 2),
     ]
     .concat();
-    assert_eq!(all(&*storage.log(), 1), expected);
+    assert_eq!(read_all(&*storage.log(), 1), expected);
     storage = reopen(harness, storage);
-    assert_eq!(all(&*storage.log(), 1), expected);
+    assert_eq!(read_all(&*storage.log(), 1), expected);
 
     let log = storage.log();
-    let mut answers = Answers::new();
-    log.purge(1, 65, answers.done());
-    log.truncate_after(1, 3, answers.done());
-    answers.all_ok(harness);
+    let mut completions = Completions::new();
+    log.purge(1, 65, completions.done());
+    log.truncate_after(1, 3, completions.done());
+    completions.all_ok(harness);
     assert_eq!(
         log.bounds(1).unwrap(),
         bounds(65, 65),
@@ -156,7 +156,7 @@ pub fn truncated_entries_are_replaced(harness: &dyn Harness) {
     append(harness, &*log, 1, entries(1, 66..=66, 3));
     drop(log);
     storage = reopen(harness, storage);
-    assert_eq!(all(&*storage.log(), 1), entries(1, 66..=66, 3));
+    assert_eq!(read_all(&*storage.log(), 1), entries(1, 66..=66, 3));
 }
 
 /// A purge is remembered, also beyond the end of the log, and never undone by a smaller one.
@@ -165,21 +165,21 @@ pub fn purged_entries_stay_purged(harness: &dyn Harness) {
     let log = storage.log();
     assert!(log.bounds(1).unwrap().is_empty());
     append(harness, &*log, 1, entries(1, 1..=100, 0));
-    let mut answers = Answers::new();
-    log.purge(1, 80, answers.done());
-    log.purge(1, 20, answers.done());
-    log.purge(2, 500, answers.done());
-    log.append(2, entries(2, 501..=502, 0), answers.done());
-    log.append(3, entries(3, 1..=5, 0), answers.done());
-    log.purge(3, 5, answers.done());
-    answers.all_ok(harness);
+    let mut completions = Completions::new();
+    log.purge(1, 80, completions.done());
+    log.purge(1, 20, completions.done());
+    log.purge(2, 500, completions.done());
+    log.append(2, entries(2, 501..=502, 0), completions.done());
+    log.append(3, entries(3, 1..=5, 0), completions.done());
+    log.purge(3, 5, completions.done());
+    completions.all_ok(harness);
     drop(log);
     let check = |storage: &dyn crate::Storage| {
         let log = storage.log();
         assert_eq!(log.bounds(1).unwrap(), bounds(80, 100));
-        assert_eq!(all(&*log, 1), entries(1, 81..=100, 0));
+        assert_eq!(read_all(&*log, 1), entries(1, 81..=100, 0));
         assert_eq!(log.bounds(2).unwrap(), bounds(500, 502));
-        assert_eq!(all(&*log, 2), entries(2, 501..=502, 0));
+        assert_eq!(read_all(&*log, 2), entries(2, 501..=502, 0));
         assert_eq!(log.bounds(3).unwrap(), bounds(5, 5));
         assert_eq!(log.read(3, 1, 100, 1000).unwrap(), []);
     };
@@ -213,9 +213,9 @@ pub fn reads_stop_at_their_limits(harness: &dyn Harness) {
             bytes: Bytes::new(),
         }],
     );
-    let mut answers = Answers::new();
-    storage.log().purge(1, 2, answers.done());
-    answers.all_ok(harness);
+    let mut completions = Completions::new();
+    storage.log().purge(1, 2, completions.done());
+    completions.all_ok(harness);
     // First from what is in memory, then from the disk.
     for _ in 0..2 {
         let log = storage.log();
@@ -253,17 +253,17 @@ pub fn reads_stop_at_their_limits(harness: &dyn Harness) {
 }
 
 /// No call touches another group's log, whatever the groups' numbers.
-pub fn groups_are_apart(harness: &dyn Harness) {
+pub fn groups_are_isolated(harness: &dyn Harness) {
     let mut storage = harness.open();
     let groups = [0, 1, 2, 255, 256, u64::MAX - 1, u64::MAX];
     for group in groups {
         append(harness, &*storage.log(), group, entries(group, 1..=50, 0));
     }
-    let mut answers = Answers::new();
-    storage.log().truncate_after(1, 0, answers.done());
-    storage.log().purge(255, 50, answers.done());
-    storage.log().purge(u64::MAX - 1, 40, answers.done());
-    answers.all_ok(harness);
+    let mut completions = Completions::new();
+    storage.log().truncate_after(1, 0, completions.done());
+    storage.log().purge(255, 50, completions.done());
+    storage.log().purge(u64::MAX - 1, 40, completions.done());
+    completions.all_ok(harness);
     for _ in 0..2 {
         for group in groups {
             let expected = match group {
@@ -271,7 +271,7 @@ pub fn groups_are_apart(harness: &dyn Harness) {
                 _ if group == u64::MAX - 1 => entries(group, 41..=50, 0),
                 _ => entries(group, 1..=50, 0),
             };
-            assert_eq!(all(&*storage.log(), group), expected, "group {group}");
+            assert_eq!(read_all(&*storage.log(), group), expected, "group {group}");
         }
         storage = reopen(harness, storage);
     }
@@ -281,22 +281,22 @@ pub fn groups_are_apart(harness: &dyn Harness) {
 pub fn records_are_replaced(harness: &dyn Harness) {
     let mut storage = harness.open();
     assert_eq!(storage.log().get_record(1, "vote").unwrap(), None);
-    let mut answers = Answers::new();
-    for edition in 0..20 {
+    let mut completions = Completions::new();
+    for version in 0..20 {
         storage
             .log()
-            .put_record(1, "vote", contents(1, 1, edition), answers.done());
+            .put_record(1, "vote", contents(1, 1, version), completions.done());
         storage
             .log()
-            .put_record(2, "vote", contents(2, 1, edition), answers.done());
+            .put_record(2, "vote", contents(2, 1, version), completions.done());
         storage
             .log()
-            .put_record(1, "membership", contents(1, 2, edition), answers.done());
+            .put_record(1, "membership", contents(1, 2, version), completions.done());
     }
     storage
         .log()
-        .put_record(3, "vote", Bytes::new(), answers.done());
-    answers.all_ok(harness);
+        .put_record(3, "vote", Bytes::new(), completions.done());
+    completions.all_ok(harness);
     for end in 0..3 {
         let log = storage.log();
         assert_eq!(log.get_record(1, "vote").unwrap(), Some(contents(1, 1, 19)));
@@ -322,25 +322,25 @@ pub fn records_are_replaced(harness: &dyn Harness) {
 
 /// Writes that `done` has reported are there after a kill or a power loss, and later ones are there
 /// in part or not at all.
-pub fn what_was_answered_survives(harness: &dyn Harness) {
+pub fn acknowledged_writes_survive_crash(harness: &dyn Harness) {
     let mut storage = harness.open();
     let mut last = 0;
     for round in 1..=5u64 {
         let log = storage.log();
-        let mut answers = Answers::new();
+        let mut completions = Completions::new();
         for index in last + 1..=last + 40 {
-            log.append(1, entries(1, index..=index, round), answers.done());
+            log.append(1, entries(1, index..=index, round), completions.done());
         }
-        log.put_record(1, "vote", contents(1, round, 0), answers.done());
-        answers.all_ok(harness);
+        log.put_record(1, "vote", contents(1, round, 0), completions.done());
+        completions.all_ok(harness);
         last += 40;
         // Nobody waits for these.
-        let mut unanswered = Answers::new();
-        log.append(1, entries(1, last + 1..=last + 3, 99), unanswered.done());
+        let mut unawaited = Completions::new();
+        log.append(1, entries(1, last + 1..=last + 3, 99), unawaited.done());
         drop(log);
         storage = harness.interrupt(storage);
         let log = storage.log();
-        let kept = all(&*log, 1);
+        let kept = read_all(&*log, 1);
         let expected: Vec<LogEntry> = (1..=round)
             .flat_map(|round| entries(1, round * 40 - 39..=round * 40, round))
             .collect();
@@ -351,14 +351,14 @@ pub fn what_was_answered_survives(harness: &dyn Harness) {
             log.get_record(1, "vote").unwrap(),
             Some(contents(1, round, 0))
         );
-        let mut answers = Answers::new();
-        log.truncate_after(1, last, answers.done());
-        answers.all_ok(harness);
+        let mut completions = Completions::new();
+        log.truncate_after(1, last, completions.done());
+        completions.all_ok(harness);
     }
 }
 
 /// A crash among many large calls leaves those answered, and of those after them a prefix, each entry whole.
-pub fn calls_cut_short_leave_a_prefix(harness: &dyn Harness) {
+pub fn interrupted_writes_leave_prefix(harness: &dyn Harness) {
     let mut storage = harness.open();
     let sized = |indexes: std::ops::RangeInclusive<u64>| -> Vec<LogEntry> {
         let entry = |index: u64| LogEntry {
@@ -372,49 +372,49 @@ pub fn calls_cut_short_leave_a_prefix(harness: &dyn Harness) {
         let log = storage.log();
         append(harness, &*log, 1, sized(last + 1..=last + 5));
         last += 5;
-        let mut unanswered = Answers::new();
+        let mut unawaited = Completions::new();
         for call in 0..6 {
             let first = last + call * 7 + 1;
-            log.append(1, sized(first..=first + 6), unanswered.done());
+            log.append(1, sized(first..=first + 6), unawaited.done());
             let record = Bytes::from(call.to_le_bytes().to_vec());
-            log.put_record(1, "call", record, unanswered.done());
+            log.put_record(1, "call", record, unawaited.done());
         }
         drop(log);
         storage = harness.interrupt(storage);
         let log = storage.log();
         let end = log.bounds(1).unwrap().last;
         assert!((last..=last + 42).contains(&end), "round {round}: {end}");
-        assert_eq!(all(&*log, 1), sized(1..=end), "round {round}");
+        assert_eq!(read_all(&*log, 1), sized(1..=end), "round {round}");
         last = end;
     }
 }
 
 /// A log is the same when it is opened again, even if it was overwritten, purged and appended to
 /// many times over.
-pub fn long_histories_open_again(harness: &dyn Harness) {
+pub fn long_history_survives_reopen(harness: &dyn Harness) {
     let mut storage = harness.open();
     let mut expected: Vec<LogEntry> = Vec::new();
     let mut purged = 0;
     for round in 0..60u64 {
         let log = storage.log();
-        let mut answers = Answers::new();
+        let mut completions = Completions::new();
         let kept = expected
             .len()
             .saturating_sub(usize::try_from(round % 13).unwrap());
         expected.truncate(kept);
         let last = purged + kept as u64;
-        log.truncate_after(1, last, answers.done());
+        log.truncate_after(1, last, completions.done());
         let more = entries(1, last + 1..=last + 40, round);
-        log.append(1, more.clone(), answers.done());
+        log.append(1, more.clone(), completions.done());
         expected.extend(more);
         if round % 3 == 2 {
             let through = purged + 70;
-            log.purge(1, through, answers.done());
+            log.purge(1, through, completions.done());
             expected.drain(..70);
             purged = through;
         }
-        log.put_record(2, "vote", contents(2, round, round), answers.done());
-        answers.all_ok(harness);
+        log.put_record(2, "vote", contents(2, round, round), completions.done());
+        completions.all_ok(harness);
         drop(log);
         if round % 7 == 0 {
             storage = reopen(harness, storage);
@@ -426,34 +426,34 @@ pub fn long_histories_open_again(harness: &dyn Harness) {
             log.bounds(1).unwrap(),
             bounds(purged, purged + expected.len() as u64)
         );
-        assert_eq!(all(&*log, 1), expected, "round {round}");
+        assert_eq!(read_all(&*log, 1), expected, "round {round}");
         let vote = log.get_record(2, "vote").unwrap();
         assert_eq!(vote, Some(contents(2, round, round)));
     }
 }
 
 /// A group that hardly writes loses nothing while another writes and purges a lot, and its truncated entries stay away.
-pub fn slow_groups_outlive_busy_ones(harness: &dyn Harness) {
+pub fn idle_group_survives_busy_group(harness: &dyn Harness) {
     let mut storage = harness.open();
     let log = storage.log();
     append(harness, &*log, 1, entries(1, 1..=9, 0));
-    let mut answers = Answers::new();
-    log.truncate_after(1, 4, answers.done());
-    log.append(1, entries(1, 5..=6, 1), answers.done());
-    log.truncate_after(1, 5, answers.done());
-    log.purge(1, 2, answers.done());
-    log.put_record(1, "vote", contents(1, 1, 0), answers.done());
-    log.purge(3, 70, answers.done());
-    answers.all_ok(harness);
+    let mut completions = Completions::new();
+    log.truncate_after(1, 4, completions.done());
+    log.append(1, entries(1, 5..=6, 1), completions.done());
+    log.truncate_after(1, 5, completions.done());
+    log.purge(1, 2, completions.done());
+    log.put_record(1, "vote", contents(1, 1, 0), completions.done());
+    log.purge(3, 70, completions.done());
+    completions.all_ok(harness);
     drop(log);
     let slow = [entries(1, 3..=4, 0), entries(1, 5..=5, 1)].concat();
     for round in 0..30u64 {
         let log = storage.log();
-        let mut answers = Answers::new();
+        let mut completions = Completions::new();
         let first = round * 100 + 1;
-        log.append(2, entries(2, first..=first + 99, round), answers.done());
-        log.purge(2, first + 89, answers.done());
-        answers.all_ok(harness);
+        log.append(2, entries(2, first..=first + 99, round), completions.done());
+        log.purge(2, first + 89, completions.done());
+        completions.all_ok(harness);
         drop(log);
         if round % 10 == 9 {
             storage = harness.interrupt(storage);
@@ -461,16 +461,19 @@ pub fn slow_groups_outlive_busy_ones(harness: &dyn Harness) {
             storage = reopen(harness, storage);
         }
         let log = storage.log();
-        assert_eq!(all(&*log, 1), slow, "round {round}");
+        assert_eq!(read_all(&*log, 1), slow, "round {round}");
         assert_eq!(log.bounds(1).unwrap(), bounds(2, 5));
         assert_eq!(log.bounds(3).unwrap(), bounds(70, 70));
         assert_eq!(log.get_record(1, "vote").unwrap(), Some(contents(1, 1, 0)));
-        assert_eq!(all(&*log, 2), entries(2, first + 90..=first + 99, round));
+        assert_eq!(
+            read_all(&*log, 2),
+            entries(2, first + 90..=first + 99, round)
+        );
     }
     append(harness, &*storage.log(), 1, entries(1, 6..=7, 2));
     let storage = reopen(harness, storage);
     assert_eq!(
-        all(&*storage.log(), 1),
+        read_all(&*storage.log(), 1),
         [slow, entries(1, 6..=7, 2)].concat()
     );
 }
@@ -479,14 +482,14 @@ pub fn slow_groups_outlive_busy_ones(harness: &dyn Harness) {
 pub fn corrupt_bytes_are_never_served(harness: &dyn Harness) {
     let mut storage = harness.open();
     append(harness, &*storage.log(), 5, entries(5, 1..=12, 0));
-    let mut answers = Answers::new();
+    let mut completions = Completions::new();
     storage
         .log()
-        .put_record(5, "vote", contents(5, 1, 0), answers.done());
+        .put_record(5, "vote", contents(5, 1, 0), completions.done());
     storage
         .log()
-        .put_record(5, "membership", contents(5, 2, 0), answers.done());
-    answers.all_ok(harness);
+        .put_record(5, "membership", contents(5, 2, 0), completions.done());
+    completions.all_ok(harness);
     storage.close().unwrap();
     drop(storage);
     for (index, at) in [
@@ -504,9 +507,9 @@ pub fn corrupt_bytes_are_never_served(harness: &dyn Harness) {
     for index in 1..=12 {
         let read = log.read(5, index, index + 1, 1000);
         if index % 2 == 0 && index <= 10 {
-            let place = Place::LogEntry { group: 5, index };
+            let location = StorageLocation::LogEntry { group: 5, index };
             assert!(
-                matches!(&read, Err(StorageError::Corrupt { place: at, .. }) if *at == place),
+                matches!(&read, Err(StorageError::Corrupt { location: at, .. }) if *at == location),
                 "{read:?}"
             );
         } else {
@@ -519,12 +522,12 @@ pub fn corrupt_bytes_are_never_served(harness: &dyn Harness) {
     );
     assert_eq!(log.bounds(5).unwrap(), bounds(0, 12));
     let vote = log.get_record(5, "vote");
-    let place = Place::Record {
+    let location = StorageLocation::Record {
         group: 5,
         name: "vote".to_owned(),
     };
     assert!(
-        matches!(&vote, Err(StorageError::Corrupt { place: at, .. }) if *at == place),
+        matches!(&vote, Err(StorageError::Corrupt { location: at, .. }) if *at == location),
         "{vote:?}"
     );
     assert_eq!(
@@ -537,14 +540,14 @@ pub fn corrupt_bytes_are_never_served(harness: &dyn Harness) {
 pub fn waiting_groups_share_syncs(harness: &dyn Harness) {
     let storage = harness.open();
     let log = storage.log();
-    let mut answers = Answers::new();
+    let mut completions = Completions::new();
     let before = storage.stats();
     for index in 1..=20 {
         for group in 0..64 {
-            log.append(group, entries(group, index..=index, 0), answers.done());
+            log.append(group, entries(group, index..=index, 0), completions.done());
         }
     }
-    answers.all_ok(harness);
+    completions.all_ok(harness);
     let after = storage.stats();
     assert_eq!(after.log_calls - before.log_calls, 20 * 64);
     assert_eq!(after.log_entries - before.log_entries, 20 * 64);
@@ -558,18 +561,18 @@ pub fn waiting_groups_share_syncs(harness: &dyn Harness) {
 }
 
 /// Closing answers what waits; afterwards everything reports that it is closed.
-pub fn a_closed_storage_refuses(harness: &dyn Harness) {
+pub fn closed_storage_refuses_calls(harness: &dyn Harness) {
     let storage = harness.open();
     let (log, state) = (storage.log(), storage.state());
-    let mut answers = Answers::new();
+    let mut completions = Completions::new();
     for index in 1..=20 {
-        log.append(1, entries(1, index..=index, 0), answers.done());
+        log.append(1, entries(1, index..=index, 0), completions.done());
     }
     storage.close().unwrap();
-    answers.all_ok(harness);
+    completions.all_ok(harness);
     storage.close().unwrap();
 
-    let mut refused = Answers::new();
+    let mut refused = Completions::new();
     log.append(1, entries(1, 21..=21, 0), refused.done());
     log.put_record(1, "vote", Bytes::new(), refused.done());
     log.purge(1, 3, refused.done());
@@ -577,9 +580,9 @@ pub fn a_closed_storage_refuses(harness: &dyn Harness) {
     refused.wait(harness);
     assert!(
         refused
-            .come
+            .received
             .iter()
-            .all(|(_, answer)| *answer == Err(StorageError::Closed))
+            .all(|(_, result)| *result == Err(StorageError::Closed))
     );
     assert_eq!(log.read(1, 1, 2, 100), Err(StorageError::Closed));
     assert_eq!(log.bounds(1), Err(StorageError::Closed));
@@ -589,5 +592,5 @@ pub fn a_closed_storage_refuses(harness: &dyn Harness) {
         Err(StorageError::Closed)
     );
     drop(storage);
-    assert_eq!(all(&*harness.open().log(), 1), entries(1, 1..=20, 0));
+    assert_eq!(read_all(&*harness.open().log(), 1), entries(1, 1..=20, 0));
 }

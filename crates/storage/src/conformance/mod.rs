@@ -24,7 +24,7 @@ pub use self::files::{copy_in_use, corrupt_record_in};
 pub use self::logs::*;
 pub use self::model::random_calls_agree_with_a_model;
 pub use self::states::*;
-use crate::{Done, LogEntry, LogStore, Storage, StorageError};
+use crate::{LogEntry, LogStore, Storage, StorageError, WriteCallback};
 
 /// How the suite handles an engine.
 pub trait Harness {
@@ -54,24 +54,24 @@ pub trait Harness {
 macro_rules! conformance_tests {
     ($harness:expr) => {
         $crate::conformance_tests!(@each $harness;
-            answers_come_in_order
+            callbacks_run_in_call_order
             reads_see_appends_before_they_are_durable
-            appends_that_do_not_follow_are_refused
+            non_contiguous_append_is_refused
             truncated_entries_are_replaced
             purged_entries_stay_purged
             reads_stop_at_their_limits
-            groups_are_apart
+            groups_are_isolated
             records_are_replaced
-            what_was_answered_survives
-            calls_cut_short_leave_a_prefix
-            long_histories_open_again
-            slow_groups_outlive_busy_ones
+            acknowledged_writes_survive_crash
+            interrupted_writes_leave_prefix
+            long_history_survives_reopen
+            idle_group_survives_busy_group
             corrupt_bytes_are_never_served
             waiting_groups_share_syncs
-            a_closed_storage_refuses
-            state_is_sorted_and_apart
+            closed_storage_refuses_calls
+            state_is_sorted_and_spaces_are_isolated
             state_writes_are_in_order
-            scans_look_at_a_fixed_view
+            scan_reads_snapshot
             synced_state_survives
             random_calls_agree_with_a_model
         );
@@ -87,58 +87,58 @@ macro_rules! conformance_tests {
 }
 
 /// How long a call may take before a test gives up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Hands out `done`s and waits for their answers.
-struct Answers {
+struct Completions {
     sender: Sender<(usize, Result<(), StorageError>)>,
     receiver: Receiver<(usize, Result<(), StorageError>)>,
-    given: usize,
+    issued: usize,
     /// The answers that have come, in their order.
-    come: Vec<(usize, Result<(), StorageError>)>,
+    received: Vec<(usize, Result<(), StorageError>)>,
 }
 
-impl Answers {
-    fn new() -> Answers {
+impl Completions {
+    fn new() -> Completions {
         let (sender, receiver) = channel();
-        Answers {
+        Completions {
             sender,
             receiver,
-            given: 0,
-            come: Vec::new(),
+            issued: 0,
+            received: Vec::new(),
         }
     }
 
     /// A `done` that answers under the next number.
-    fn done(&mut self) -> Done {
-        let (sender, number) = (self.sender.clone(), self.given);
-        self.given += 1;
-        Box::new(move |answer| {
+    fn done(&mut self) -> WriteCallback {
+        let (sender, number) = (self.sender.clone(), self.issued);
+        self.issued += 1;
+        Box::new(move |result| {
             // The test may have ended already.
-            let _ = sender.send((number, answer));
+            let _ = sender.send((number, result));
         })
     }
 
     /// Waits until all `done`s were called, once each.
     fn wait(&mut self, harness: &dyn Harness) {
-        let deadline = Instant::now() + PATIENCE;
-        while self.come.len() < self.given {
+        let deadline = Instant::now() + WRITE_TIMEOUT;
+        while self.received.len() < self.issued {
             harness.pump();
             match self.receiver.recv_timeout(Duration::from_millis(10)) {
-                Ok(answer) => self.come.push(answer),
+                Ok(result) => self.received.push(result),
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                    let (come, given) = (self.come.len(), self.given);
+                    let (received, issued) = (self.received.len(), self.issued);
                     assert!(
                         Instant::now() < deadline,
-                        "{come} of {given} calls were answered"
+                        "{received} of {issued} calls were answered"
                     );
                 }
             }
         }
-        let mut numbers: Vec<usize> = self.come.iter().map(|(number, _)| *number).collect();
+        let mut numbers: Vec<usize> = self.received.iter().map(|(number, _)| *number).collect();
         numbers.sort_unstable();
         assert!(
-            numbers.into_iter().eq(0..self.given),
+            numbers.into_iter().eq(0..self.issued),
             "each done is called once"
         );
     }
@@ -146,52 +146,54 @@ impl Answers {
     /// Waits, and insists that all went well.
     fn all_ok(&mut self, harness: &dyn Harness) {
         self.wait(harness);
-        for (number, answer) in &self.come {
-            assert_eq!(*answer, Ok(()), "call {number}");
+        for (number, result) in &self.received {
+            assert_eq!(*result, Ok(()), "call {number}");
         }
     }
 }
 
 /// Contents that tell group, index and edition.
-fn contents(group: u64, index: u64, edition: u64) -> Bytes {
+fn contents(group: u64, index: u64, version: u64) -> Bytes {
     let size = usize::try_from(index * 7 % 50).unwrap();
     Bytes::from(
         [
-            format!("{group}/{index}/{edition}/").into_bytes(),
+            format!("{group}/{index}/{version}/").into_bytes(),
             vec![b'x'; size],
         ]
         .concat(),
     )
 }
 
-fn entries(group: u64, indexes: std::ops::RangeInclusive<u64>, edition: u64) -> Vec<LogEntry> {
+fn entries(group: u64, indexes: std::ops::RangeInclusive<u64>, version: u64) -> Vec<LogEntry> {
     indexes
         .map(|index| LogEntry {
             index,
-            bytes: contents(group, index, edition),
+            bytes: contents(group, index, version),
         })
         .collect()
 }
 
 /// Appends and waits.
 fn append(harness: &dyn Harness, log: &dyn LogStore, group: u64, entries: Vec<LogEntry>) {
-    let mut answers = Answers::new();
-    log.append(group, entries, answers.done());
-    answers.all_ok(harness);
+    let mut completions = Completions::new();
+    log.append(group, entries, completions.done());
+    completions.all_ok(harness);
 }
 
 /// All entries of a group.
-fn all(log: &dyn LogStore, group: u64) -> Vec<LogEntry> {
+fn read_all(log: &dyn LogStore, group: u64) -> Vec<LogEntry> {
     let bounds = log.bounds(group).unwrap();
-    let mut all: Vec<LogEntry> = Vec::new();
+    let mut entries: Vec<LogEntry> = Vec::new();
     loop {
-        let next = all.last().map_or(bounds.first(), |entry| entry.index + 1);
+        let next = entries
+            .last()
+            .map_or(bounds.first(), |entry| entry.index + 1);
         let more = log.read(group, next, u64::MAX, 500).unwrap();
         if more.is_empty() {
             assert_eq!(next, bounds.next(), "a read ends where the bounds do");
-            return all;
+            return entries;
         }
-        all.extend(more);
+        entries.extend(more);
     }
 }
 

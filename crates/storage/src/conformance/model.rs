@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Answers, Harness, all, contents, reopen};
+use super::{Completions, Harness, contents, read_all, reopen};
 use crate::{LogEntry, Storage};
 
 const GROUPS: u64 = 4;
@@ -25,9 +25,9 @@ struct Group {
 }
 
 /// A small generator with a seed (SplitMix64): the same on every machine.
-struct Draw(u64);
+struct Rng(u64);
 
-impl Draw {
+impl Rng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -48,22 +48,23 @@ impl Group {
 pub fn random_calls_agree_with_a_model(harness: &dyn Harness) {
     let mut storage = harness.open();
     for seed in 0..SEEDS {
-        let (mut draw, mut model, mut answers) = (Draw(seed), Model::default(), Answers::new());
+        let (mut rng, mut model, mut completions) =
+            (Rng(seed), Model::default(), Completions::new());
         let groups = seed * GROUPS..(seed + 1) * GROUPS;
-        for edition in 0..CALLS {
-            let group = groups.start + draw.below(GROUPS);
+        for version in 0..CALLS {
+            let group = groups.start + rng.below(GROUPS);
             step(
                 &*storage,
                 group,
-                edition,
-                &mut draw,
+                version,
+                &mut rng,
                 model.groups.entry(group).or_default(),
-                &mut answers,
+                &mut completions,
             );
-            compare_range(&*storage, group, &mut draw, &model.groups[&group], seed);
-            if draw.below(100) == 0 {
-                answers.all_ok(harness);
-                storage = if draw.below(2) == 0 {
+            compare_range(&*storage, group, &mut rng, &model.groups[&group], seed);
+            if rng.below(100) == 0 {
+                completions.all_ok(harness);
+                storage = if rng.below(2) == 0 {
                     reopen(harness, storage)
                 } else {
                     harness.interrupt(storage)
@@ -71,7 +72,7 @@ pub fn random_calls_agree_with_a_model(harness: &dyn Harness) {
                 compare_all(&storage, &model, seed);
             }
         }
-        answers.all_ok(harness);
+        completions.all_ok(harness);
         compare_all(&storage, &model, seed);
     }
 }
@@ -79,86 +80,92 @@ pub fn random_calls_agree_with_a_model(harness: &dyn Harness) {
 fn step(
     storage: &dyn Storage,
     group: u64,
-    edition: u64,
-    draw: &mut Draw,
-    known: &mut Group,
-    answers: &mut Answers,
+    version: u64,
+    rng: &mut Rng,
+    expected_group: &mut Group,
+    completions: &mut Completions,
 ) {
     let log = storage.log();
-    let last = known.last();
-    match draw.below(10) {
+    let last = expected_group.last();
+    match rng.below(10) {
         0 => {
-            let last_kept = last.saturating_sub(draw.below(60));
-            known.entries.split_off(&(last_kept + 1));
-            log.truncate_after(group, last_kept, answers.done());
+            let last_kept = last.saturating_sub(rng.below(60));
+            expected_group.entries.split_off(&(last_kept + 1));
+            log.truncate_after(group, last_kept, completions.done());
         }
         1 => {
-            let through = known.purged_through + draw.below(50);
-            known.purged_through = through;
-            known.entries = known.entries.split_off(&(through + 1));
-            log.purge(group, through, answers.done());
+            let through = expected_group.purged_through + rng.below(50);
+            expected_group.purged_through = through;
+            expected_group.entries = expected_group.entries.split_off(&(through + 1));
+            log.purge(group, through, completions.done());
         }
         2 => {
-            known.record = Some(contents(group, edition, edition));
+            expected_group.record = Some(contents(group, version, version));
             log.put_record(
                 group,
                 "record",
-                contents(group, edition, edition),
-                answers.done(),
+                contents(group, version, version),
+                completions.done(),
             );
         }
         _ => {
-            let entries: Vec<LogEntry> = (last + 1..=last + draw.below(12))
+            let entries: Vec<LogEntry> = (last + 1..=last + rng.below(12))
                 .map(|index| LogEntry {
                     index,
-                    bytes: contents(group, index, edition),
+                    bytes: contents(group, index, version),
                 })
                 .collect();
-            known.entries.extend(
+            expected_group.entries.extend(
                 entries
                     .iter()
                     .map(|entry| (entry.index, entry.bytes.clone())),
             );
-            log.append(group, entries, answers.done());
+            log.append(group, entries, completions.done());
         }
     }
 }
 
-fn compare_range(storage: &dyn Storage, group: u64, draw: &mut Draw, known: &Group, seed: u64) {
-    let from = known.purged_through.saturating_sub(5) + draw.below(40);
-    let until = from + draw.below(40);
+fn compare_range(
+    storage: &dyn Storage,
+    group: u64,
+    rng: &mut Rng,
+    expected_group: &Group,
+    seed: u64,
+) {
+    let from = expected_group.purged_through.saturating_sub(5) + rng.below(40);
+    let until = from + rng.below(40);
     let read = storage.log().read(group, from, until, usize::MAX).unwrap();
     assert_eq!(
         read,
-        expected(known, from, until),
+        expected(expected_group, from, until),
         "seed {seed}, group {group}, {from}..{until}"
     );
 }
 
 fn compare_all(storage: &Arc<dyn Storage>, model: &Model, seed: u64) {
     let log = storage.log();
-    for (group, known) in &model.groups {
+    for (group, expected_group) in &model.groups {
         let bounds = log.bounds(*group).unwrap();
         assert_eq!(
             (bounds.purged_through, bounds.last),
-            (known.purged_through, known.last()),
+            (expected_group.purged_through, expected_group.last()),
             "seed {seed}, group {group}"
         );
         assert_eq!(
-            all(&*log, *group),
-            expected(known, 0, u64::MAX),
+            read_all(&*log, *group),
+            expected(expected_group, 0, u64::MAX),
             "seed {seed}, group {group}"
         );
         assert_eq!(
             log.get_record(*group, "record").unwrap(),
-            known.record,
+            expected_group.record,
             "seed {seed}, group {group}"
         );
     }
 }
 
-fn expected(known: &Group, from: u64, until: u64) -> Vec<LogEntry> {
-    let entries = known.entries.range(from..until);
+fn expected(expected_group: &Group, from: u64, until: u64) -> Vec<LogEntry> {
+    let entries = expected_group.entries.range(from..until);
     entries
         .map(|(index, bytes)| LogEntry {
             index: *index,

@@ -32,7 +32,7 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 /// Keys come in order, and the spaces know nothing of each other.
-pub fn state_is_sorted_and_apart(harness: &dyn Harness) {
+pub fn state_is_sorted_and_spaces_are_isolated(harness: &dyn Harness) {
     let storage = harness.open();
     let state = storage.state();
     for space in Space::ALL {
@@ -114,17 +114,17 @@ pub fn state_writes_are_in_order(harness: &dyn Harness) {
 }
 
 /// A scan shows the keys as they were when it began, however late it is read.
-pub fn scans_look_at_a_fixed_view(harness: &dyn Harness) {
+pub fn scan_reads_snapshot(harness: &dyn Harness) {
     let storage = harness.open();
     let state = storage.state();
-    let put_all = |edition: &str| {
-        let writes = (0..1000).map(|number| put(&format!("{number:04}"), edition));
+    let put_all = |version: &str| {
+        let writes = (0..1000).map(|number| put(&format!("{number:04}"), version));
         state.write(Space::Table, writes.collect()).unwrap();
     };
     put_all("old");
-    let mut begun = state.scan(Space::Table).unwrap();
+    let mut started = state.scan(Space::Table).unwrap();
     let unread = state.scan(Space::Table).unwrap();
-    assert_eq!(begun.next().unwrap().unwrap(), (key("0000"), key("old")));
+    assert_eq!(started.next().unwrap().unwrap(), (key("0000"), key("old")));
     put_all("new");
     state
         .write(
@@ -132,7 +132,7 @@ pub fn scans_look_at_a_fixed_view(harness: &dyn Harness) {
             vec![Write::DeleteRange(key("05"), key("06")), put("zzz", "new")],
         )
         .unwrap();
-    let rest = collect(begun);
+    let rest = collect(started);
     assert_eq!(rest.len(), 999);
     assert!(rest.iter().all(|(_, value)| value == "old"));
     assert_eq!(collect(unread).len(), 1000);

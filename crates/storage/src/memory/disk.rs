@@ -12,16 +12,16 @@ use parking_lot::Mutex;
 use super::logs::{Change, Logs};
 use super::spaces::{Batch, Spaces};
 use super::{Completion, MemoryStorage};
-use crate::{Done, StorageError, StorageStats};
+use crate::{StorageError, StorageStats, WriteCallback};
 
 /// A simulated disk. Clones are the same disk.
 #[derive(Clone, Default)]
 pub struct Disk {
-    pub(super) platter: Arc<Mutex<Platter>>,
+    pub(super) inner: Arc<Mutex<DiskState>>,
 }
 
 #[derive(Default)]
-pub(super) struct Platter {
+pub(super) struct DiskState {
     /// Counts processes: handles of an earlier one are dead.
     pub(super) epoch: u64,
     pub(super) closed: bool,
@@ -30,7 +30,7 @@ pub(super) struct Platter {
     /// The logs as they survive a power loss.
     pub(super) logs_synced: Logs,
     /// Log calls in order that no sync has covered yet.
-    pub(super) waiting: VecDeque<Waiting>,
+    pub(super) waiting: VecDeque<PendingWrite>,
     pub(super) state: Spaces,
     pub(super) state_synced: Spaces,
     pub(super) state_unsynced: VecDeque<Batch>,
@@ -50,23 +50,23 @@ pub(super) struct Platter {
 }
 
 /// A log call that waits for its answer.
-pub(super) struct Waiting {
+pub(super) struct PendingWrite {
     /// None if the call changes nothing or was refused.
     pub(super) change: Option<Change>,
     /// The answer unless the sync fails.
-    pub(super) answer: Result<(), StorageError>,
-    pub(super) done: Done,
+    pub(super) result: Result<(), StorageError>,
+    pub(super) done: WriteCallback,
 }
 
 /// `done`s with their answers, to be called once no lock is held.
 #[must_use]
-pub(super) struct Answers(Vec<(Done, Result<(), StorageError>)>);
+pub(super) struct ReadyCallbacks(Vec<(WriteCallback, Result<(), StorageError>)>);
 
-impl Answers {
-    pub(super) fn give(self) -> usize {
-        let answered = self.0.len();
-        self.0.into_iter().for_each(|(done, answer)| done(answer));
-        answered
+impl ReadyCallbacks {
+    pub(super) fn run(self) -> usize {
+        let count = self.0.len();
+        self.0.into_iter().for_each(|(done, result)| done(result));
+        count
     }
 }
 
@@ -83,13 +83,13 @@ impl Disk {
     #[must_use]
     pub fn open(&self) -> MemoryStorage {
         let (epoch, dropped) = {
-            let mut platter = self.platter.lock();
-            let dropped = platter.die();
-            platter.closed = false;
-            platter.logs.drop_torn_tails();
-            platter.logs_synced = platter.logs.clone();
-            platter.state_synced = platter.state.clone();
-            (platter.epoch, dropped)
+            let mut inner = self.inner.lock();
+            let dropped = inner.kill_process();
+            inner.closed = false;
+            inner.logs.drop_torn_tails();
+            inner.logs_synced = inner.logs.clone();
+            inner.state_synced = inner.state.clone();
+            (inner.epoch, dropped)
         };
         // A dropped `done` may wake whoever waits for it: not under the lock.
         drop(dropped);
@@ -98,35 +98,35 @@ impl Disk {
 
     /// Syncs everything that waits, calls the `done`s in order, and returns how many. For [`Completion::Queued`].
     pub fn pump(&self) -> usize {
-        let answers = {
-            let mut platter = self.platter.lock();
-            let waiting = platter.waiting.len();
-            platter.sync_log(waiting)
+        let completions = {
+            let mut inner = self.inner.lock();
+            let waiting = inner.waiting.len();
+            inner.sync_log(waiting)
         };
-        answers.give()
+        completions.run()
     }
 
     /// How many log calls wait for a sync.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.platter.lock().waiting.len()
+        self.inner.lock().waiting.len()
     }
 
     /// Starts a sync on the simulator's clock unless one is under way or nothing waits.
     pub(super) fn spawn_sync(&self) {
         let (spawner, delay, job): (_, _, super::Job) = {
-            let mut platter = self.platter.lock();
-            let Completion::Spawned(spawner) = platter.completion.clone() else {
+            let mut inner = self.inner.lock();
+            let Completion::Spawned(spawner) = inner.completion.clone() else {
                 return;
             };
-            if platter.syncing || platter.waiting.is_empty() {
+            if inner.syncing || inner.waiting.is_empty() {
                 return;
             }
-            platter.syncing = true;
-            let (disk, epoch, count) = (self.clone(), platter.epoch, platter.waiting.len());
+            inner.syncing = true;
+            let (disk, epoch, count) = (self.clone(), inner.epoch, inner.waiting.len());
             (
                 spawner,
-                platter.sync_delay,
+                inner.sync_delay,
                 Box::new(move || disk.end_sync(epoch, count)),
             )
         };
@@ -134,23 +134,23 @@ impl Disk {
     }
 
     fn end_sync(&self, epoch: u64, count: usize) {
-        let answers = {
-            let mut platter = self.platter.lock();
-            if platter.epoch != epoch || !platter.syncing {
+        let completions = {
+            let mut inner = self.inner.lock();
+            if inner.epoch != epoch || !inner.syncing {
                 return;
             }
-            platter.syncing = false;
-            platter.sync_log(count)
+            inner.syncing = false;
+            inner.sync_log(count)
         };
         // The next sync begins when this one ends, whatever the `done`s do.
         self.spawn_sync();
-        answers.give();
+        completions.run();
     }
 }
 
-impl Platter {
+impl DiskState {
     /// Ends the process that has the disk open and returns the calls that will never be answered.
-    pub(super) fn die(&mut self) -> VecDeque<Waiting> {
+    pub(super) fn kill_process(&mut self) -> VecDeque<PendingWrite> {
         self.epoch += 1;
         self.closed = true;
         self.syncing = false;
@@ -161,9 +161,9 @@ impl Platter {
     }
 
     /// Refuses a write of so many bytes once the engine has stopped, or where no space is left, which stops it.
-    pub(super) fn admit(&mut self, bytes: u64) -> Result<(), StorageError> {
+    pub(super) fn check_write(&mut self, bytes: u64) -> Result<(), StorageError> {
         if let Some(cause) = &self.stopped {
-            return Err(cause.stopping());
+            return Err(cause.to_stopped());
         }
         let used = self.logs.bytes + self.state.bytes;
         if self
@@ -176,7 +176,7 @@ impl Platter {
     }
 
     /// One sync of the first so many log calls that wait.
-    pub(super) fn sync_log(&mut self, count: usize) -> Answers {
+    pub(super) fn sync_log(&mut self, count: usize) -> ReadyCallbacks {
         let changes = self
             .waiting
             .iter()
@@ -188,17 +188,17 @@ impl Platter {
             Ok(())
         };
         let count = count.min(self.waiting.len());
-        let answers = self.waiting.drain(..count).map(|waiting| {
+        let completions = self.waiting.drain(..count).map(|waiting| {
             self.stats.log_calls += 1;
             let Some(change) = waiting.change else {
-                return (waiting.done, waiting.answer);
+                return (waiting.done, waiting.result);
             };
             if synced.is_ok() {
                 self.logs_synced.apply(&change);
             }
-            (waiting.done, synced.clone().and(waiting.answer))
+            (waiting.done, synced.clone().and(waiting.result))
         });
-        Answers(answers.collect())
+        ReadyCallbacks(completions.collect())
     }
 
     pub(super) fn sync_state(&mut self) -> Result<(), StorageError> {
@@ -209,20 +209,20 @@ impl Platter {
         Ok(())
     }
 
-    fn sync(&mut self, doing: &'static str) -> Result<(), StorageError> {
+    fn sync(&mut self, operation: &'static str) -> Result<(), StorageError> {
         if let Some(cause) = &self.stopped {
-            return Err(cause.stopping());
+            return Err(cause.to_stopped());
         }
-        self.stats.log_syncs += u64::from(doing == "sync the log");
+        self.stats.log_syncs += u64::from(operation == "sync the log");
         if self.syncs_to_fail > 0 {
             self.syncs_to_fail -= 1;
             let detail = "the simulated disk fails this sync".to_owned();
-            let advice = "check the disk, then restart the node";
+            let remedy = "check the disk, then restart the node";
             return Err(self.stop(StorageError::Io {
                 path: path(),
-                doing,
+                operation,
                 detail,
-                advice,
+                remedy,
             }));
         }
         Ok(())

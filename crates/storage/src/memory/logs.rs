@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::record::{self, Address};
-use crate::{LogBounds, LogEntry, Place, StorageError};
+use crate::{LogBounds, LogEntry, StorageError, StorageLocation};
 
 /// One change of the logs, as one call makes it.
 #[derive(Debug, Clone)]
@@ -120,15 +120,15 @@ impl Logs {
     ) -> Result<Vec<LogEntry>, StorageError> {
         let (mut entries, mut bytes) = (Vec::new(), 0usize);
         let first = from.max(self.bounds(group).first());
-        let Some(known) = self.groups.get(&group).filter(|_| first < until) else {
+        let Some(log) = self.groups.get(&group).filter(|_| first < until) else {
             return Ok(entries);
         };
-        for (index, (at, stored)) in (first..).zip(known.entries.range(first..until)) {
+        for (index, (at, stored)) in (first..).zip(log.entries.range(first..until)) {
             if *at != index {
-                let place = Place::LogEntry { group, index };
+                let location = StorageLocation::LogEntry { group, index };
                 return Err(StorageError::Corrupt {
-                    what: "the entry is missing".to_owned(),
-                    place,
+                    detail: "the entry is missing".to_owned(),
+                    location,
                 });
             }
             let contents = record::decode(Address::Entry { group, index }, stored.clone())?;
@@ -168,11 +168,11 @@ impl Logs {
     }
 
     /// Group, index and size of each entry.
-    pub(super) fn places(&self) -> Vec<(u64, u64, usize)> {
+    pub(super) fn entry_sizes(&self) -> Vec<(u64, u64, usize)> {
         let groups = self.groups.iter();
         groups
-            .flat_map(|(group, known)| {
-                let entries = known.entries.iter();
+            .flat_map(|(group, log)| {
+                let entries = log.entries.iter();
                 entries.map(|(index, stored)| (*group, *index, stored.len()))
             })
             .collect()

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 
-use super::disk::{Platter, Waiting};
+use super::disk::{DiskState, PendingWrite};
 use super::logs::Change;
 use super::{Completion, Disk, spaces};
 use crate::record::{self, Address};
 use crate::{
-    Damage, Done, LogBounds, LogEntry, LogStore, Scan, Space, StateStore, Storage, StorageError,
-    StorageStats, Write,
+    FirstCorruption, LogBounds, LogEntry, LogStore, Scan, Space, StateStore, Storage, StorageError,
+    StorageStats, Write, WriteCallback,
 };
 
 /// A [`Disk`] that a process has open. Clones are the same process. Dropping it closes nothing: a process ends by `close`, by a
@@ -24,7 +24,7 @@ pub struct MemoryStorage {
 struct Process {
     disk: Disk,
     epoch: u64,
-    damage: Damage,
+    corruption: FirstCorruption,
 }
 
 impl MemoryStorage {
@@ -33,7 +33,7 @@ impl MemoryStorage {
             process: Arc::new(Process {
                 disk,
                 epoch,
-                damage: Damage::default(),
+                corruption: FirstCorruption::default(),
             }),
         }
     }
@@ -50,75 +50,75 @@ impl Storage for MemoryStorage {
 
     fn stats(&self) -> StorageStats {
         self.process
-            .platter()
-            .map_or_else(|_| StorageStats::default(), |platter| platter.stats)
+            .lock_disk()
+            .map_or_else(|_| StorageStats::default(), |inner| inner.stats)
     }
 
-    fn damage(&self) -> Option<StorageError> {
-        self.process.damage.first()
+    fn corruption(&self) -> Option<StorageError> {
+        self.process.corruption.first()
     }
 
     fn close(&self) -> Result<(), StorageError> {
-        let Ok(mut platter) = self.process.platter() else {
+        let Ok(mut inner) = self.process.lock_disk() else {
             return Ok(());
         };
-        let waiting = platter.waiting.len();
-        let answers = platter.sync_log(waiting);
-        let synced = platter.sync_state();
-        platter.closed = true;
-        drop(platter);
-        answers.give();
+        let waiting = inner.waiting.len();
+        let completions = inner.sync_log(waiting);
+        let synced = inner.sync_state();
+        inner.closed = true;
+        drop(inner);
+        completions.run();
         synced
     }
 }
 
 impl Process {
     /// The platter, while this process lives.
-    fn platter(&self) -> Result<MutexGuard<'_, Platter>, StorageError> {
-        let platter = self.disk.platter.lock();
-        if platter.epoch != self.epoch || platter.closed {
+    fn lock_disk(&self) -> Result<MutexGuard<'_, DiskState>, StorageError> {
+        let inner = self.disk.inner.lock();
+        if inner.epoch != self.epoch || inner.closed {
             return Err(StorageError::Closed);
         }
-        Ok(platter)
+        Ok(inner)
     }
 
     /// Takes a log call whose change `make` decides on: none changes nothing, an error refuses it. Either way it is
     /// answered in its turn.
-    fn call(
+    fn submit(
         &self,
-        done: Done,
-        make: impl FnOnce(&mut Platter) -> Result<Option<Change>, StorageError>,
+        done: WriteCallback,
+        make: impl FnOnce(&mut DiskState) -> Result<Option<Change>, StorageError>,
     ) {
-        let mut platter = match self.platter() {
-            Ok(platter) => platter,
+        let mut inner = match self.lock_disk() {
+            Ok(inner) => inner,
             Err(closed) => return done(Err(closed)),
         };
-        let made = make(&mut platter).and_then(|change| {
-            platter.admit(change.as_ref().map_or(0, Change::bytes))?;
+        let made = make(&mut inner).and_then(|change| {
+            inner.check_write(change.as_ref().map_or(0, Change::bytes))?;
             Ok(change)
         });
-        let (change, answer) = match made {
+        let (change, result) = match made {
             Ok(change) => (change, Ok(())),
             Err(refused) => (None, Err(refused)),
         };
         if let Some(change) = &change {
-            platter.logs.apply(change);
+            inner.logs.apply(change);
         }
-        platter.waiting.push_back(Waiting {
+        inner.waiting.push_back(PendingWrite {
             change,
-            answer,
+            result,
             done,
         });
-        match platter.completion {
+        match inner.completion {
             Completion::Inline => {
-                let waiting = platter.waiting.len();
-                let answers = platter.sync_log(waiting);
-                drop(platter);
-                answers.give();
+                let waiting = inner.waiting.len();
+                let completions = inner.sync_log(waiting);
+                drop(inner);
+                completions.run();
             }
             Completion::Queued => {}
             Completion::Spawned(_) => {
-                drop(platter);
+                drop(inner);
                 self.disk.spawn_sync();
             }
         }
@@ -126,9 +126,9 @@ impl Process {
 }
 
 impl LogStore for Process {
-    fn append(&self, group: u64, entries: Vec<LogEntry>, done: Done) {
-        self.call(done, |platter| {
-            let first = platter.logs.bounds(group).next();
+    fn append(&self, group: u64, entries: Vec<LogEntry>, done: WriteCallback) {
+        self.submit(done, |inner| {
+            let first = inner.logs.bounds(group).next();
             let mut stored = Vec::with_capacity(entries.len());
             for (expected, entry) in (first..).zip(&entries) {
                 if entry.index != expected {
@@ -148,8 +148,8 @@ impl LogStore for Process {
             if stored.is_empty() {
                 return Ok(None);
             }
-            platter.stats.log_entries += entries.len() as u64;
-            platter.stats.log_bytes += entries
+            inner.stats.log_entries += entries.len() as u64;
+            inner.stats.log_bytes += entries
                 .iter()
                 .map(|entry| entry.bytes.len() as u64)
                 .sum::<u64>();
@@ -161,12 +161,12 @@ impl LogStore for Process {
         });
     }
 
-    fn truncate_after(&self, group: u64, last_kept: u64, done: Done) {
-        self.call(done, |_| Ok(Some(Change::Truncate { group, last_kept })));
+    fn truncate_after(&self, group: u64, last_kept: u64, done: WriteCallback) {
+        self.submit(done, |_| Ok(Some(Change::Truncate { group, last_kept })));
     }
 
-    fn purge(&self, group: u64, through: u64, done: Done) {
-        self.call(done, |_| Ok(Some(Change::Purge { group, through })));
+    fn purge(&self, group: u64, through: u64, done: WriteCallback) {
+        self.submit(done, |_| Ok(Some(Change::Purge { group, through })));
     }
 
     fn read(
@@ -176,22 +176,22 @@ impl LogStore for Process {
         until: u64,
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, StorageError> {
-        let mut platter = self.platter()?;
-        if platter.read_to_miss.take_if(|of| *of == group).is_some() {
+        let mut inner = self.lock_disk()?;
+        if inner.read_to_miss.take_if(|of| *of == group).is_some() {
             return Ok(Vec::new());
         }
-        platter
+        inner
             .logs
             .read(group, from, until, bytes_max)
-            .inspect_err(|error| self.damage.note(error))
+            .inspect_err(|error| self.corruption.record(error))
     }
 
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {
-        Ok(self.platter()?.logs.bounds(group))
+        Ok(self.lock_disk()?.logs.bounds(group))
     }
 
-    fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: Done) {
-        self.call(done, |_| {
+    fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: WriteCallback) {
+        self.submit(done, |_| {
             let address = Address::Record { group, name };
             record::check_size(address, &value)?;
             Ok(Some(Change::Record {
@@ -203,25 +203,25 @@ impl LogStore for Process {
     }
 
     fn get_record(&self, group: u64, name: &'static str) -> Result<Option<Bytes>, StorageError> {
-        self.platter()?
+        self.lock_disk()?
             .logs
             .record(group, name)
-            .inspect_err(|error| self.damage.note(error))
+            .inspect_err(|error| self.corruption.record(error))
     }
 }
 
 impl StateStore for Process {
     fn write_spaces(&self, batches: Vec<(Space, Vec<Write>)>) -> Result<(), StorageError> {
-        let mut platter = self.platter()?;
-        platter.admit(spaces::bytes_of(&batches))?;
-        platter.state.apply(&batches);
-        platter.state_unsynced.push_back(batches);
-        platter.stats.state_writes += 1;
+        let mut inner = self.lock_disk()?;
+        inner.check_write(spaces::bytes_of(&batches))?;
+        inner.state.apply(&batches);
+        inner.state_unsynced.push_back(batches);
+        inner.stats.state_writes += 1;
         Ok(())
     }
 
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.platter()?.state.get(space, key))
+        Ok(self.lock_disk()?.state.get(space, key))
     }
 
     fn scan_range(
@@ -230,10 +230,10 @@ impl StateStore for Process {
         from: &[u8],
         until: Option<&[u8]>,
     ) -> Result<Scan, StorageError> {
-        Ok(self.platter()?.state.scan(space, from, until))
+        Ok(self.lock_disk()?.state.scan(space, from, until))
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        self.platter()?.sync_state()
+        self.lock_disk()?.sync_state()
     }
 }

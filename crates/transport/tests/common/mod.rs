@@ -77,7 +77,7 @@ impl Ca {
 
 /// A call that a handler got.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Told {
+pub enum HandlerEvent {
     Up(String, LinkId),
     Down(String, LinkId),
     Message(NodeId, TrafficClass, Frame),
@@ -87,22 +87,22 @@ pub enum Told {
 /// Writes down what it is told. Requests are answered by their head: "echo" with the same frame, "drop" with nothing ever
 /// given, "keep" by nobody while the log lives.
 #[derive(Default)]
-pub struct Log {
-    pub told: Mutex<Vec<Told>>,
-    pub kept: Mutex<Vec<ReplyTo>>,
+pub struct RecordingHandler {
+    pub events: Mutex<Vec<HandlerEvent>>,
+    pub pending_replies: Mutex<Vec<ReplyTo>>,
     /// Peers not admitted, with the reason.
-    pub unwanted: Mutex<Vec<(String, String)>>,
+    pub denied: Mutex<Vec<(String, String)>>,
     /// Messages are not kept.
-    pub discards: AtomicBool,
+    pub discard_messages: AtomicBool,
     /// While this is locked, messages on the Publish stream are not taken in. Needs a runtime of
     /// several threads.
     pub gate: Mutex<()>,
 }
 
-impl Handler for Log {
+impl Handler for RecordingHandler {
     fn admit(&self, peer: &Hello) -> Result<(), String> {
         match self
-            .unwanted
+            .denied
             .lock()
             .iter()
             .find(|(name, _)| *name == peer.name)
@@ -113,59 +113,66 @@ impl Handler for Log {
     }
 
     fn link_up(&self, peer: &Hello, link: LinkId) {
-        self.told.lock().push(Told::Up(peer.name.clone(), link));
+        self.events
+            .lock()
+            .push(HandlerEvent::Up(peer.name.clone(), link));
     }
 
     fn link_down(&self, peer: &Hello, link: LinkId) {
-        self.told.lock().push(Told::Down(peer.name.clone(), link));
+        self.events
+            .lock()
+            .push(HandlerEvent::Down(peer.name.clone(), link));
     }
 
     fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
         if class == TrafficClass::Publish && self.gate.is_locked() {
             tokio::task::block_in_place(|| drop(self.gate.lock()));
         }
-        if !self.discards.load(Ordering::Relaxed) {
-            self.told.lock().push(Told::Message(from, class, frame));
+        if !self.discard_messages.load(Ordering::Relaxed) {
+            self.events
+                .lock()
+                .push(HandlerEvent::Message(from, class, frame));
         }
     }
 
     fn request(&self, _: NodeId, _: TrafficClass, frame: Frame, reply: ReplyTo) {
         match &frame.head[..] {
             b"drop" => drop(reply),
-            b"keep" => self.kept.lock().push(reply),
+            b"keep" => self.pending_replies.lock().push(reply),
             _ => reply.send(frame),
         }
     }
 
-    fn refused(&self, peer_address: &str, reason: String) {
-        self.told
+    fn dial_refused(&self, peer_address: &str, reason: String) {
+        self.events
             .lock()
-            .push(Told::Refused(peer_address.into(), reason));
+            .push(HandlerEvent::Refused(peer_address.into(), reason));
     }
 }
 
-impl Log {
+impl RecordingHandler {
     pub fn ups(&self) -> usize {
-        self.told
+        self.events
             .lock()
             .iter()
-            .filter(|t| matches!(t, Told::Up(..)))
+            .filter(|t| matches!(t, HandlerEvent::Up(..)))
             .count()
     }
 
     pub fn downs(&self) -> usize {
-        self.told
+        self.events
             .lock()
             .iter()
-            .filter(|t| matches!(t, Told::Down(..)))
+            .filter(|t| matches!(t, HandlerEvent::Down(..)))
             .count()
     }
 
     pub fn messages(&self) -> Vec<(NodeId, TrafficClass, Frame)> {
-        let told = self.told.lock();
-        told.iter()
+        let events = self.events.lock();
+        events
+            .iter()
             .filter_map(|t| {
-                if let Told::Message(n, l, f) = t {
+                if let HandlerEvent::Message(n, l, f) = t {
                     Some((*n, *l, f.clone()))
                 } else {
                     None
@@ -175,10 +182,11 @@ impl Log {
     }
 
     pub fn refusals(&self) -> Vec<String> {
-        let told = self.told.lock();
-        told.iter()
+        let events = self.events.lock();
+        events
+            .iter()
             .filter_map(|t| {
-                if let Told::Refused(_, r) = t {
+                if let HandlerEvent::Refused(_, r) = t {
                     Some(r.clone())
                 } else {
                     None
@@ -191,7 +199,7 @@ impl Log {
 /// A node under test.
 pub struct Node {
     pub transport: Transport,
-    pub log: Arc<Log>,
+    pub log: Arc<RecordingHandler>,
     pub id: NodeId,
     pub name: String,
 }
@@ -202,7 +210,7 @@ impl Node {
     }
 
     pub async fn start_on(config: Config, network: Arc<dyn Network>) -> Node {
-        let log = Arc::new(Log::default());
+        let log = Arc::new(RecordingHandler::default());
         let (id, name) = (config.hello.node, config.hello.name.clone());
         let transport = Transport::start(config, network, log.clone())
             .await
@@ -235,7 +243,7 @@ pub fn config(tls: Tls, name: &str, id: u64, peers: Vec<PeerAddress>) -> Config 
         incarnation: Incarnation(1),
         address: "127.0.0.1:1".into(),
         version: 1,
-        level: warren_model::Level::NEWEST,
+        level: warren_model::FeatureLevel::NEWEST,
     };
     Config::new("127.0.0.1:0".parse().unwrap(), hello, tls, peers)
 }
@@ -250,14 +258,14 @@ pub async fn pair() -> (Node, Node) {
 }
 
 /// Waits for a condition; fails when it does not come about in time.
-pub async fn until(what: &str, condition: impl Fn() -> bool) {
-    let patience = Instant::now() + Duration::from_secs(20);
+pub async fn until(description: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(Instant::now() < patience, "not in time: {what}");
+        assert!(Instant::now() < deadline, "not in time: {description}");
         sleep(Duration::from_millis(5)).await;
     }
 }
 
 pub fn text(text: &str) -> Frame {
-    Frame::of_head(Bytes::copy_from_slice(text.as_bytes()))
+    Frame::from_head(Bytes::copy_from_slice(text.as_bytes()))
 }

@@ -45,15 +45,15 @@ pub enum ConfigError {
 /// The whole file. Everything has a default: an empty file, or none, is a node on its own.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct File {
+pub struct ConfigFile {
     /// The node itself.
     pub node: NodeSection,
     /// Clients.
-    pub amqp: Amqp,
+    pub amqp: AmqpSection,
     /// The HTTP API.
-    pub http: Http,
+    pub http: HttpSection,
     /// The other nodes.
-    pub cluster: Cluster,
+    pub cluster: ClusterSection,
     /// Certificates for the links between nodes; required where there are other nodes.
     pub tls: Option<TlsSection>,
     /// Certificates for clients; required where there is a `tls_listen`.
@@ -61,13 +61,13 @@ pub struct File {
     /// Limits.
     pub limits: LimitsSection,
     /// Restrictions on clients, beyond RabbitMQ's permissions.
-    pub authorization: Authorization,
+    pub authorization: AuthorizationSection,
     /// The log.
-    pub log: Log,
+    pub log: LogSection,
     /// The audit log.
-    pub audit: Audit,
+    pub audit: AuditSection,
     /// Traces.
-    pub tracing: Tracing,
+    pub tracing: TracingSection,
     /// Whether there was a file, and nothing in it.
     #[serde(skip)]
     pub is_empty: bool,
@@ -98,7 +98,7 @@ impl Default for NodeSection {
 /// `[amqp]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Amqp {
+pub struct AmqpSection {
     /// TCP address.
     #[serde(deserialize_with = "address")]
     pub listen: SocketAddr,
@@ -107,7 +107,7 @@ pub struct Amqp {
     pub tls_listen: Option<SocketAddr>,
 }
 
-impl Default for Amqp {
+impl Default for AmqpSection {
     fn default() -> Self {
         Self {
             listen: ([127, 0, 0, 1], 5672).into(),
@@ -119,7 +119,7 @@ impl Default for Amqp {
 /// `[http]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Http {
+pub struct HttpSection {
     /// TCP address.
     #[serde(deserialize_with = "address")]
     pub listen: SocketAddr,
@@ -130,7 +130,7 @@ pub struct Http {
     pub metrics_objects_max: usize,
 }
 
-impl Default for Http {
+impl Default for HttpSection {
     fn default() -> Self {
         Self {
             listen: ([127, 0, 0, 1], 15672).into(),
@@ -143,7 +143,7 @@ impl Default for Http {
 /// `[cluster]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Cluster {
+pub struct ClusterSection {
     /// Shown to clients until the cluster is given another one.
     pub name: String,
     /// UDP address of the links between nodes.
@@ -155,7 +155,7 @@ pub struct Cluster {
     pub shards: u16,
 }
 
-impl Default for Cluster {
+impl Default for ClusterSection {
     fn default() -> Self {
         Self {
             name: "warren".into(),
@@ -208,7 +208,7 @@ pub struct ClientTlsSection {
     pub ca: Option<PathBuf>,
     /// Whether clients have to show a certificate.
     #[serde(default)]
-    pub verify: Verify,
+    pub verify: VerifyMode,
     /// The oldest version that is spoken.
     #[serde(default)]
     pub min_version: TlsVersion,
@@ -220,7 +220,7 @@ pub struct ClientTlsSection {
 /// `client_tls.verify`
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verify {
+pub enum VerifyMode {
     /// Clients are not asked for one.
     None,
     /// They may show one, which must then be good. Without `ca` there is none that could be.
@@ -303,7 +303,7 @@ impl Default for LimitsSection {
 /// `[authorization]`
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Authorization {
+pub struct AuthorizationSection {
     /// A user who publishes to an exchange needs write permission on each queue that a message goes
     /// to as well; queues without are left out. The same on all nodes.
     pub queue_write_checks: bool,
@@ -312,18 +312,18 @@ pub struct Authorization {
 /// `[log]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Log {
+pub struct LogSection {
     /// Least level that is written.
-    pub level: Level,
+    pub level: LogLevel,
     /// How lines look.
-    pub format: Format,
+    pub format: LogFormat,
 }
 
-impl Default for Log {
+impl Default for LogSection {
     fn default() -> Self {
         Self {
-            level: Level::Info,
-            format: Format::Text,
+            level: LogLevel::Info,
+            format: LogFormat::Text,
         }
     }
 }
@@ -331,7 +331,7 @@ impl Default for Log {
 /// `[audit]`
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Audit {
+pub struct AuditSection {
     /// Where logins, connections and changes are recorded, one JSON object a line; relative to the working directory. None by default.
     pub file: Option<PathBuf>,
 }
@@ -339,7 +339,7 @@ pub struct Audit {
 /// `[tracing]`
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Tracing {
+pub struct TracingSection {
     /// Where spans go: the address of a collector that takes OTLP over HTTP, like `http://127.0.0.1:4318`. Nowhere by default.
     pub otlp_endpoint: Option<String>,
     /// For an `https:` address: the file of the CA that has signed the collector's certificate; relative to the configuration file.
@@ -349,7 +349,7 @@ pub struct Tracing {
 /// Log levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub enum LogLevel {
     /// Failures.
     Error,
     /// Events that an operator should look at.
@@ -365,7 +365,7 @@ pub enum Level {
 /// Log formats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Format {
+pub enum LogFormat {
     /// For people.
     Text,
     /// For log collectors.
@@ -375,10 +375,12 @@ pub enum Format {
 /// TOML's own words, and for the commonest mistakes what to write instead.
 fn with_hint(error: &toml::de::Error) -> String {
     let hint = match error.message() {
-        words if words.ends_with("expected struct Peer") => {
+        message if message.ends_with("expected struct Peer") => {
             r#"write each peer as { name = "a", address = "10.0.0.1:7671" }"#
         }
-        words if words.starts_with("invalid float") || words.starts_with("invalid boolean") => {
+        message
+            if message.starts_with("invalid float") || message.starts_with("invalid boolean") =>
+        {
             "text must stand in quotes"
         }
         _ => "",
@@ -386,7 +388,7 @@ fn with_hint(error: &toml::de::Error) -> String {
     format!("{error}{hint}")
 }
 
-impl File {
+impl ConfigFile {
     /// Reads and checks a file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
@@ -398,12 +400,12 @@ impl File {
             message: with_hint(&e),
         })?;
         file.is_empty = DeTable::parse(&text).is_ok_and(|table| table.get_ref().is_empty());
-        file.check(path, &text)?;
+        file.validate(path, &text)?;
         Ok(file)
     }
 
-    fn check(&self, path: &Path, text: &str) -> Result<(), ConfigError> {
-        let bad = |key: &'static str, value: String, allowed: String| {
+    fn validate(&self, path: &Path, text: &str) -> Result<(), ConfigError> {
+        let invalid = |key: &'static str, value: String, allowed: String| {
             let line = line_of(text, key).map_or_else(String::new, |line| format!(":{line}"));
             Err(ConfigError::Value {
                 path: format!("{}{line}", path.display()),
@@ -414,7 +416,7 @@ impl File {
         };
         let name = &self.node.name;
         if name.is_empty() || name.len() > 255 {
-            return bad(
+            return invalid(
                 "node.name",
                 format!("\"{name}\""),
                 "1 to 255 bytes are allowed".into(),
@@ -423,7 +425,7 @@ impl File {
         let peers = &self.cluster.peers;
         if !peers.is_empty() && !peers.iter().any(|p| p.name == *name) {
             let names: Vec<&str> = peers.iter().map(|p| p.name.as_str()).collect();
-            return bad(
+            return invalid(
                 "node.name",
                 format!("\"{name}\""),
                 format!(
@@ -434,7 +436,7 @@ impl File {
         }
         for (i, peer) in peers.iter().enumerate() {
             if peers[..i].iter().any(|p| p.name == peer.name) {
-                return bad(
+                return invalid(
                     "cluster.peers",
                     format!("\"{}\"", peer.name),
                     "each node's name may stand there once".into(),
@@ -445,7 +447,7 @@ impl File {
                 .rsplit_once(':')
                 .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())
             {
-                return bad(
+                return invalid(
                     "cluster.peers",
                     format!("\"{}\"", peer.address),
                     "an address has the form host:port".into(),
@@ -453,14 +455,14 @@ impl File {
             }
         }
         if !(1..=4096).contains(&self.cluster.shards) {
-            return bad(
+            return invalid(
                 "cluster.shards",
                 self.cluster.shards.to_string(),
                 "1 to 4096 are allowed".into(),
             );
         }
         if peers.len() > 1 && self.tls.is_none() {
-            return bad(
+            return invalid(
                 "tls",
                 "(missing)".into(),
                 "nodes talk to each other over TLS only: give [tls] ca, certificate and key".into(),
@@ -474,26 +476,26 @@ impl File {
             .into_iter()
             .find_map(|(key, address)| Some((key, address?)));
         if let (Some((key, address)), None) = (first, &self.client_tls) {
-            return bad(
+            return invalid(
                 key,
                 format!("\"{address}\""),
                 "a certificate is needed: give [client_tls] certificate and key".into(),
             );
         }
         if let Some(section) = &self.client_tls
-            && section.verify == Verify::Required
+            && section.verify == VerifyMode::Required
             && section.ca.is_none()
         {
-            return bad(
+            return invalid(
                 "client_tls.verify",
                 "\"required\"".into(),
                 "clients' certificates can only be checked with client_tls.ca".into(),
             );
         }
         if let Some(endpoint) = &self.tracing.otlp_endpoint
-            && !crate::traces::is_usable(endpoint)
+            && !crate::traces::is_valid_endpoint(endpoint)
         {
-            return bad(
+            return invalid(
                 "tracing.otlp_endpoint",
                 format!("\"{endpoint}\""),
                 "an address of the form http://host:port or https://host:port is needed".into(),
@@ -506,7 +508,7 @@ impl File {
                 Some(ca) => format!("\"{}\"", ca.display()),
                 None => "missing".into(),
             };
-            return bad(
+            return invalid(
                 "tracing.otlp_ca",
                 value,
                 "the file of a CA goes with an otlp_endpoint of the form https://host:port, and with no other".into(),
@@ -514,28 +516,28 @@ impl File {
         }
         let limits = &self.limits;
         if !(4096..=131_072).contains(&limits.initial_frame_max) {
-            return bad(
+            return invalid(
                 "limits.initial_frame_max",
                 limits.initial_frame_max.to_string(),
                 "4096 to 131072 bytes are allowed".into(),
             );
         }
         if limits.frame_max != 0 && limits.frame_max < 8192 {
-            return bad(
+            return invalid(
                 "limits.frame_max",
                 limits.frame_max.to_string(),
                 "0 (no limit) or at least 8192 bytes are allowed".into(),
             );
         }
         if limits.message_bytes_max == 0 || limits.message_bytes_max > 512 << 20 {
-            return bad(
+            return invalid(
                 "limits.message_bytes_max",
                 limits.message_bytes_max.to_string(),
                 "1 to 536870912 bytes are allowed".into(),
             );
         }
         if !(limits.memory_watermark > 0.0 && limits.memory_watermark <= 1.0) {
-            return bad(
+            return invalid(
                 "limits.memory_watermark",
                 limits.memory_watermark.to_string(),
                 "above 0 and at most 1 is allowed".into(),
@@ -548,13 +550,13 @@ impl File {
 /// `host:port` of this machine; the host may be a name, as `localhost`.
 fn address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
     let text = String::deserialize(deserializer)?;
-    let found = text.to_socket_addrs().map_err(|error| {
+    let addresses = text.to_socket_addrs().map_err(|error| {
         D::Error::custom(format!("\"{text}\" is no address to listen on: {error}"))
     })?;
-    let mut found: Vec<SocketAddr> = found.collect();
+    let mut addresses: Vec<SocketAddr> = addresses.collect();
     // A name may stand for both kinds of addresses; clients mostly mean the older one.
-    found.sort_by_key(SocketAddr::is_ipv6);
-    let first = found.first().copied();
+    addresses.sort_by_key(SocketAddr::is_ipv6);
+    let first = addresses.first().copied();
     first.ok_or_else(|| D::Error::custom(format!("\"{text}\" has no address")))
 }
 
@@ -569,8 +571,8 @@ pub fn line_of(text: &str, key: &str) -> Option<usize> {
     let document = DeTable::parse(text).ok()?;
     let (mut table, mut start) = (Some(document.get_ref()), None);
     for part in key.split('.') {
-        let found = table.and_then(|table| table.iter().find(|(name, _)| name.get_ref() == part));
-        let Some((name, value)) = found else { break };
+        let entry = table.and_then(|table| table.iter().find(|(name, _)| name.get_ref() == part));
+        let Some((name, value)) = entry else { break };
         start = Some(name.span().start);
         table = value.get_ref().as_table();
     }

@@ -6,26 +6,26 @@ fn error(text: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");
     std::fs::write(&path, text).unwrap();
-    File::load(&path).unwrap_err().to_string()
+    ConfigFile::load(&path).unwrap_err().to_string()
 }
 
 /// The files that come with the repository are read, also with all that is commented out in them, and that has the values by default.
 #[test]
-fn the_examples_explain_every_limit() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
+fn example_files_list_every_limit_with_its_default() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
     for name in ["node1", "node2", "node3", "single", "package/warren"] {
-        let path = folder.join(name).with_extension("toml");
-        File::load(&path).unwrap();
+        let path = dir.join(name).with_extension("toml");
+        ConfigFile::load(&path).unwrap();
         let is_key = |text: &str| text.bytes().all(|b| b == b'_' || b.is_ascii_lowercase());
-        let meant = |line: &str| {
+        let uncomment = |line: &str| {
             let commented = line.strip_prefix("# ").filter(|text| {
                 text.starts_with('[') || text.split_once(" = ").is_some_and(|(k, _)| is_key(k))
             });
             commented.unwrap_or(line).to_owned() + "\n"
         };
         let text = std::fs::read_to_string(&path).unwrap();
-        let text: String = text.lines().map(meant).collect();
-        let file: File = toml::from_str(&text).unwrap_or_else(|e| panic!("{name}: {e}"));
+        let text: String = text.lines().map(uncomment).collect();
+        let file: ConfigFile = toml::from_str(&text).unwrap_or_else(|e| panic!("{name}: {e}"));
         assert!(
             file.client_tls.is_some() && file.tracing.otlp_ca.is_some(),
             "{name}"
@@ -45,8 +45,8 @@ fn the_examples_explain_every_limit() {
 }
 
 #[test]
-fn names_of_this_machine_are_addresses() {
-    let file: File = toml::from_str("[amqp]\nlisten = \"localhost:5672\"").unwrap();
+fn listen_address_accepts_host_name() {
+    let file: ConfigFile = toml::from_str("[amqp]\nlisten = \"localhost:5672\"").unwrap();
     assert_eq!(file.amqp.listen, SocketAddr::from(([127, 0, 0, 1], 5672)));
     assert_eq!(file.amqp.tls_listen, None);
     let wrong = error("[amqp]\nlisten = \"localhost\"");
@@ -55,17 +55,21 @@ fn names_of_this_machine_are_addresses() {
 }
 
 #[test]
-fn an_empty_file_is_noticed() {
+fn empty_file_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");
     for (text, is_empty) in [("", true), ("# [node]\n", true), ("[log]\n", false)] {
         std::fs::write(&path, text).unwrap();
-        assert_eq!(File::load(&path).unwrap().is_empty, is_empty, "{text}");
+        assert_eq!(
+            ConfigFile::load(&path).unwrap().is_empty,
+            is_empty,
+            "{text}"
+        );
     }
 }
 
 #[test]
-fn the_line_is_that_of_the_key_in_its_own_section() {
+fn error_reports_line_of_key_in_its_own_section() {
     for (text, line, key) in [
         (
             "[cluster]\nname = \"c\"\n\n[node]\nname = \"\"\n",
@@ -103,7 +107,7 @@ fn the_line_is_that_of_the_key_in_its_own_section() {
 }
 
 #[test]
-fn mistakes_name_file_line_key_and_what_is_allowed() {
+fn errors_name_file_line_key_and_allowed_values() {
     let unknown = error("[node]\nname = \"a\"\n\n[amqp]\nlisen = \"127.0.0.1:1\"\n");
     assert!(
         unknown.contains("node.toml")

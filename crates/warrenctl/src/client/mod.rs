@@ -1,7 +1,7 @@
 //! One node's HTTP API: basic authentication, JSON answers, and errors that say what to do.
 //!
 //! Every request has a deadline, so a node that hangs is an error and not a silence: a node must take the connection and begin to answer a plain read
-//! within [`DEADLINE`], and may take longer for changes, which have [`CHANGE_DEADLINE`]. `--deadline` sets both. The node's own reason for a refusal
+//! within [`READ_TIMEOUT`], and may take longer for changes, which have [`CHANGE_TIMEOUT`]. `--deadline` sets both. The node's own reason for a refusal
 //! (`reason` or `error` in its JSON) is always part of the message.
 
 mod refusals;
@@ -15,21 +15,21 @@ use base64::Engine as _;
 use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::profile::Target;
-pub use refusals::word;
-use refusals::{letting_in, missing_vhost, permitting, reason};
-use tls::{other_scheme, tls};
+use crate::profile::ApiTarget;
+pub use refusals::shell_quote;
+use refusals::{error_reason, grant_command, missing_vhost, permission_set_command};
+use tls::{scheme_mismatch, tls_config};
 use url::{base_url, with_query};
 pub use url::{exchange_segment, segment};
 
 /// How long a node has to take a connection, and to begin to answer what is only read.
-pub const DEADLINE: Duration = Duration::from_secs(2);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Extra time for a node that itself waits so long for the others before it answers without them.
-const GRACE: Duration = Duration::from_millis(300);
+const PEER_WAIT_GRACE: Duration = Duration::from_millis(300);
 /// The shortest time that a node is given.
-const MOMENT: Duration = Duration::from_millis(500);
+const MIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a change may take: as long as the API itself allows it.
-const CHANGE_DEADLINE: Duration = Duration::from_secs(15);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The largest answer that is read: definitions can be large.
 const BODY_BYTES_MAX: u64 = 1 << 30;
 
@@ -37,36 +37,36 @@ const BODY_BYTES_MAX: u64 = 1 << 30;
 #[derive(Clone)]
 pub struct Client {
     agent: ureq::Agent,
-    deadlines: Deadlines,
+    timeouts: ClientTimeouts,
     /// Scheme, host and port, without a slash at the end.
     url: String,
     authorization: String,
     user: String,
     /// Whether it is another node than the one that the command line names.
-    is_elsewhere: bool,
+    is_other_node: bool,
 }
 
 /// How long a node may take.
 #[derive(Debug, Clone, Copy)]
-struct Deadlines {
+struct ClientTimeouts {
     /// The deadline that the command line gives.
-    said: Option<Duration>,
+    explicit: Option<Duration>,
     /// Besides, for what it reads from the others.
     grace: Duration,
 }
 
-impl Deadlines {
+impl ClientTimeouts {
     fn connect(self) -> Duration {
-        self.said.unwrap_or(DEADLINE)
+        self.explicit.unwrap_or(READ_TIMEOUT)
     }
 
     /// How long it may take until something comes.
-    fn answer(self, request: &Request<'_>) -> Duration {
-        let usual = match request.method {
-            Method::Get => DEADLINE,
-            Method::Put | Method::Post | Method::Delete => CHANGE_DEADLINE,
+    fn response(self, request: &Request<'_>) -> Duration {
+        let default = match request.method {
+            Method::Get => READ_TIMEOUT,
+            Method::Put | Method::Post | Method::Delete => CHANGE_TIMEOUT,
         };
-        self.said.or(request.deadline).unwrap_or(usual) + self.grace
+        self.explicit.or(request.timeout).unwrap_or(default) + self.grace
     }
 }
 
@@ -107,25 +107,25 @@ pub struct Request<'a> {
     /// JSON.
     pub body: Option<&'a Value>,
     /// How long the node may take to begin its answer, if that is not what is usual for the method.
-    pub deadline: Option<Duration>,
+    pub timeout: Option<Duration>,
 }
 
 impl<'a> Request<'a> {
     /// A request without anything beside.
-    pub fn of(method: Method, path: &'a str) -> Self {
+    pub fn new(method: Method, path: &'a str) -> Self {
         Self {
             method,
             path,
             query: &[],
             headers: &[],
             body: None,
-            deadline: None,
+            timeout: None,
         }
     }
 }
 
 /// An answer as it came.
-pub struct Answer {
+pub struct ApiResponse {
     /// HTTP status.
     pub status: u16,
     address: String,
@@ -141,35 +141,35 @@ const WITHOUT_EFFECT: &str = "warren-without-effect";
 /// How a refusal begins when what is asked for is not there.
 const NOT_FOUND: &str = "Object Not Found: ";
 /// The command that makes an administrator where none can log in.
-const RECOVERY: &str = "warren recover-admin";
+const RECOVER_ADMIN_COMMAND: &str = "warren recover-admin";
 /// The hint for when user and password do not fit.
 const LOGIN_HINT: &str = "set --user and --password, or WARREN_USER and WARREN_PASSWORD";
 
 impl Client {
     /// A client of the node that the command line names.
-    pub fn new(target: &Target, deadline: Option<Duration>) -> Result<Self, Failure> {
+    pub fn new(target: &ApiTarget, timeout: Option<Duration>) -> Result<Self, Failure> {
         let url = base_url(&target.url)?;
         let config = ureq::Agent::config_builder()
             .http_status_as_error(false)
-            .tls_config(tls(&url, target.ca.as_deref())?)
+            .tls_config(tls_config(&url, target.ca.as_deref())?)
             .proxy(None)
             .build();
         Ok(Self {
             agent: config.into(),
-            deadlines: Deadlines {
-                said: deadline,
-                grace: GRACE,
+            timeouts: ClientTimeouts {
+                explicit: timeout,
+                grace: PEER_WAIT_GRACE,
             },
             url,
             authorization: authorization(&target.user, &target.password),
             user: target.user.clone(),
-            is_elsewhere: false,
+            is_other_node: false,
         })
     }
 
     /// The same user at a member of the cluster, of which this node has given the answer of
     /// `/api/cluster`. Another node is asked about itself, and waits for nobody.
-    pub fn at(&self, cluster: &Value, member: &Value) -> Result<Self, Failure> {
+    pub fn for_member(&self, cluster: &Value, member: &Value) -> Result<Self, Failure> {
         if member["name"] == cluster["node"] {
             return Ok(self.clone());
         }
@@ -185,14 +185,14 @@ impl Client {
                 "node '{name}' listens at {http} of its own machine only: run warrenctl on {host}, or change its http.listen"
             )));
         }
-        let deadlines = Deadlines {
+        let timeouts = ClientTimeouts {
             grace: Duration::ZERO,
-            ..self.deadlines
+            ..self.timeouts
         };
         Ok(Self {
-            deadlines,
+            timeouts,
             url: base_url(&http)?,
-            is_elsewhere: true,
+            is_other_node: true,
             ..self.clone()
         })
     }
@@ -206,58 +206,58 @@ impl Client {
 
     /// The JSON answer of `GET path?query`. `path` is already encoded (see [`segment`]); `query` is not.
     pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, Failure> {
-        let answer = self.exchange(&Request {
+        let response = self.send_raw(&Request {
             query,
-            ..Request::of(Method::Get, path)
+            ..Request::new(Method::Get, path)
         })?;
-        self.expected(answer)
+        self.parse_response(response)
     }
 
     /// Sends a change; the answer is empty where the API answers nothing.
     pub fn send(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
-        let answer = self.exchange(&Request {
+        let response = self.send_raw(&Request {
             body,
-            ..Request::of(method, path)
+            ..Request::new(method, path)
         })?;
-        self.expected(answer)
+        self.parse_response(response)
     }
 
     /// A request with more to it; the answer is empty where the API answers nothing.
-    pub fn send_with(&self, request: &Request<'_>) -> Result<Value, Failure> {
-        let answer = self.exchange(request)?;
-        self.expected(answer)
+    pub fn send_request(&self, request: &Request<'_>) -> Result<Value, Failure> {
+        let response = self.send_raw(request)?;
+        self.parse_response(response)
     }
 
     /// The same node as another user.
     pub fn as_user(&self, user: &str, password: &str) -> Self {
         Self {
             agent: self.agent.clone(),
-            deadlines: self.deadlines,
+            timeouts: self.timeouts,
             url: self.url.clone(),
             authorization: authorization(user, password),
             user: user.to_owned(),
             // No node has taken this password yet, so a refusal may well be about it.
-            is_elsewhere: false,
+            is_other_node: false,
         }
     }
 
     /// The same node with another deadline.
-    pub fn with_deadline(self, deadline: Duration) -> Self {
-        let deadlines = Deadlines {
-            said: Some(deadline),
-            ..self.deadlines
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        let timeouts = ClientTimeouts {
+            explicit: Some(timeout),
+            ..self.timeouts
         };
-        Self { deadlines, ..self }
+        Self { timeouts, ..self }
     }
 
     /// The same node with what is left of the time, of which so much is spent; a moment is always left.
-    pub fn having_spent(self, spent: Duration) -> Self {
-        let left = self.deadlines.connect().saturating_sub(spent);
-        self.with_deadline(left.max(MOMENT))
+    pub fn with_remaining_timeout(self, spent: Duration) -> Self {
+        let left = self.timeouts.connect().saturating_sub(spent);
+        self.with_timeout(left.max(MIN_TIMEOUT))
     }
 
     /// Any request, with the answer as it comes, good or bad.
-    pub fn exchange(&self, request: &Request<'_>) -> Result<Answer, Failure> {
+    pub fn send_raw(&self, request: &Request<'_>) -> Result<ApiResponse, Failure> {
         let address = format!("{}{}", self.url, request.path);
         let mut builder = ureq::http::Request::builder()
             .method(request.method.name())
@@ -270,25 +270,25 @@ impl Client {
         if request.body.is_some() {
             builder = builder.header("Content-Type", "application/json");
         }
-        let answer = self.deadlines.answer(request);
+        let timeout = self.timeouts.response(request);
         let sent = builder.body(bytes).map_err(ureq::Error::Http);
         let sent = sent.and_then(|sent| {
             let config = self.agent.configure_request(sent);
             // Not the whole answer has to be there by then: it may be long.
             let config = config
-                .timeout_resolve(Some(self.deadlines.connect()))
-                .timeout_connect(Some(self.deadlines.connect()))
-                .timeout_recv_response(Some(answer))
-                .timeout_per_read(Some(answer))
-                .timeout_per_write(Some(answer));
+                .timeout_resolve(Some(self.timeouts.connect()))
+                .timeout_connect(Some(self.timeouts.connect()))
+                .timeout_recv_response(Some(timeout))
+                .timeout_per_read(Some(timeout))
+                .timeout_per_write(Some(timeout));
             self.agent
                 .run(config.allow_non_standard_methods(true).build())
         });
-        let unreachable = |error| self.unreachable(&error, answer);
+        let unreachable = |error| self.transport_failure(&error, timeout);
         let mut response = sent.map_err(unreachable)?;
         let status = response.status().as_u16();
-        let idle = response.headers().get(WITHOUT_EFFECT);
-        let without_effect = idle.map(|names| {
+        let header = response.headers().get(WITHOUT_EFFECT);
+        let without_effect = header.map(|names| {
             let names = String::from_utf8_lossy(names.as_bytes()).into_owned();
             let names: Vec<&str> = names.split(',').map(str::trim).collect();
             names.join(", ")
@@ -299,7 +299,7 @@ impl Client {
             .limit(BODY_BYTES_MAX)
             .read_to_string()
             .map_err(unreachable)?;
-        Ok(Answer {
+        Ok(ApiResponse {
             status,
             address,
             text,
@@ -308,13 +308,13 @@ impl Client {
     }
 
     /// The JSON of an answer that says that all went well.
-    pub fn expected(&self, answer: Answer) -> Result<Value, Failure> {
-        let Answer {
+    pub fn parse_response(&self, response: ApiResponse) -> Result<Value, Failure> {
+        let ApiResponse {
             status,
             address,
             text,
             without_effect: _,
-        } = answer;
+        } = response;
         if matches!(status, 201 | 204) && text.is_empty() {
             return Ok(Value::Null);
         }
@@ -326,30 +326,30 @@ impl Client {
                 ))
             });
         }
-        Err(self.refused(status, &address, body.ok().as_ref().and_then(reason)))
+        Err(self.status_failure(status, &address, body.ok().as_ref().and_then(error_reason)))
     }
 
-    fn refused(&self, status: u16, address: &str, reason: Option<String>) -> Failure {
+    fn status_failure(&self, status: u16, address: &str, reason: Option<String>) -> Failure {
         let reason = reason.unwrap_or_default();
         // The API's parameter is an option here.
         let reason = reason.replace("(force=true)", "(--force)");
-        let because = match reason.as_str() {
+        let cause = match reason.as_str() {
             "" => String::new(),
             reason => format!(": {reason}"),
         };
         match status {
             401 => {
-                let refused = format!("{} refuses user '{}'{because}", self.url, self.user);
-                if let Some(how) = permitting(&reason, &self.user) {
+                let refused = format!("{} refuses user '{}'{cause}", self.url, self.user);
+                if let Some(command) = grant_command(&reason, &self.user) {
                     return Failure::NoPermission(format!(
-                        "{refused}; an administrator can permit it: `{how}`"
+                        "{refused}; an administrator can permit it: `{command}`"
                     ));
                 }
-                if reason.contains(RECOVERY) {
+                if reason.contains(RECOVER_ADMIN_COMMAND) {
                     return Failure::NoPermission(refused);
                 }
                 // The password is right, since the first node has taken it.
-                if self.is_elsewhere && reason.ends_with("Login failed") {
+                if self.is_other_node && reason.ends_with("Login failed") {
                     return Failure::NoPermission(format!(
                         "{refused}; that node is asked directly, and `guest` and other limits.loopback_users may log in only from a node's own machine: run warrenctl there, or use another --user"
                     ));
@@ -361,32 +361,32 @@ impl Client {
                 Failure::NoPermission(format!("{refused}; {LOGIN_HINT}"))
             }
             403 => Failure::NoPermission(format!(
-                "user '{}' may not see {address}{because}; ask an administrator",
+                "user '{}' may not see {address}{cause}; ask an administrator",
                 self.user
             )),
-            404 if because.is_empty() => Failure::Data(format!(
+            404 if cause.is_empty() => Failure::Data(format!(
                 "{address} does not exist; check the name, and the virtual host with --vhost"
             )),
             404 if reason.starts_with(NOT_FOUND) => {
-                let what = &reason[NOT_FOUND.len()..];
-                Failure::Data(match missing_vhost(what) {
+                let detail = &reason[NOT_FOUND.len()..];
+                Failure::Data(match missing_vhost(detail) {
                     // A node does not tell whether there is one that the user may not know of.
                     Some(vhost) => format!(
-                        "{what}; `warrenctl vhost declare {}` makes it; if it is there, an administrator can let '{}' into it: `{}`",
-                        word(vhost),
+                        "{detail}; `warrenctl vhost declare {}` makes it; if it is there, an administrator can let '{}' into it: `{}`",
+                        shell_quote(vhost),
                         self.user,
-                        letting_in(&self.user, vhost)
+                        permission_set_command(&self.user, vhost)
                     ),
-                    None => what.to_owned(),
+                    None => detail.to_owned(),
                 })
             }
-            400..=499 => Failure::Data(format!("{address} answered {status}{because}")),
+            400..=499 => Failure::Data(format!("{address} answered {status}{cause}")),
             503 => Failure::Unavailable(format!(
-                "{} does not serve now{because}; ask again, or another node with --url",
+                "{} does not serve now{cause}; ask again, or another node with --url",
                 self.url
             )),
             500..=599 => Failure::Software(format!(
-                "{address} failed with {status}{because}; the node's log says more"
+                "{address} failed with {status}{cause}; the node's log says more"
             )),
             _ => Failure::Protocol(format!(
                 "{address} answered {status}, which Warren's API never does; check --url"
@@ -395,10 +395,10 @@ impl Client {
     }
 
     /// `answer`: how long it had for its answer.
-    fn unreachable(&self, error: &ureq::Error, answer: Duration) -> Failure {
+    fn transport_failure(&self, error: &ureq::Error, timeout: Duration) -> Failure {
         use ureq::Error::{BadUri, Http, Protocol, Timeout};
         let node = &self.url;
-        if let Some(other) = other_scheme(node, error) {
+        if let Some(other) = scheme_mismatch(node, error) {
             return Failure::Protocol(other);
         }
         if matches!(error, Protocol(_)) {
@@ -409,16 +409,16 @@ impl Client {
         if matches!(error, BadUri(_) | Http(_)) {
             return Failure::Config(format!("{node} is no usable address: {error}; check --url"));
         }
-        if let Timeout(at) = error {
+        if let Timeout(phase) = error {
             use ureq::Timeout::{Connect, Resolve};
-            let (did, within) = if matches!(at, Resolve | Connect) {
-                ("take the connection", self.deadlines.connect())
+            let (action, limit) = if matches!(phase, Resolve | Connect) {
+                ("take the connection", self.timeouts.connect())
             } else {
-                ("answer", answer)
+                ("answer", timeout)
             };
             return Failure::Unavailable(format!(
-                "{node} did not {did} within {} s; the node may be overloaded, stopped or cut off: ask another one with --url or WARREN_URL, or let it take longer with --deadline SECONDS",
-                within.as_secs_f64()
+                "{node} did not {action} within {} s; the node may be overloaded, stopped or cut off: ask another one with --url or WARREN_URL, or let it take longer with --deadline SECONDS",
+                limit.as_secs_f64()
             ));
         }
         Failure::Unavailable(format!(

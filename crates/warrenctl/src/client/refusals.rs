@@ -3,21 +3,21 @@
 use serde_json::Value;
 
 /// The virtual host that a refusal says is not there.
-pub(super) fn missing_vhost(what: &str) -> Option<&str> {
-    what.strip_prefix("vhost '")?.strip_suffix("' not found")
+pub(super) fn missing_vhost(reason: &str) -> Option<&str> {
+    reason.strip_prefix("vhost '")?.strip_suffix("' not found")
 }
 
 /// The node's own words for a refusal.
-pub(super) fn reason(body: &Value) -> Option<String> {
-    let words: Vec<&str> = ["error", "reason"]
+pub(super) fn error_reason(body: &Value) -> Option<String> {
+    let parts: Vec<&str> = ["error", "reason"]
         .iter()
         .filter_map(|key| body.get(key)?.as_str())
         .collect();
-    (!words.is_empty()).then(|| words.join(": "))
+    (!parts.is_empty()).then(|| parts.join(": "))
 }
 
 /// The command that permits what a node has refused for want of a permission: access to a virtual host, or to something in it.
-pub(super) fn permitting(reason: &str, user: &str) -> Option<String> {
+pub(super) fn grant_command(reason: &str, user: &str) -> Option<String> {
     let quoted = |after: &str| {
         let (_, rest) = reason.rsplit_once(after)?;
         Some(rest.split_once('\'')?.0.to_owned())
@@ -31,23 +31,23 @@ pub(super) fn permitting(reason: &str, user: &str) -> Option<String> {
         quoted("not authorised to access virtual host '")?
     };
     if reason.contains("access to topic ") {
-        let (user, vhost) = (word(user), word(&vhost));
-        let exchange = word(&quoted("in exchange '")?);
+        let (user, vhost) = (shell_quote(user), shell_quote(&vhost));
+        let exchange = shell_quote(&quoted("in exchange '")?);
         return Some(format!(
             "warrenctl topic-permission set {user} {exchange} --vhost {vhost} --write … --read …"
         ));
     }
-    Some(letting_in(user, &vhost))
+    Some(permission_set_command(user, &vhost))
 }
 
 /// The command that gives a user permissions in a virtual host.
-pub(super) fn letting_in(user: &str, vhost: &str) -> String {
-    let (user, vhost) = (word(user), word(vhost));
+pub(super) fn permission_set_command(user: &str, vhost: &str) -> String {
+    let (user, vhost) = (shell_quote(user), shell_quote(vhost));
     format!("warrenctl permission set {user} --vhost {vhost} --configure … --write … --read …")
 }
 
 /// A name as one word of a shell's command line.
-pub fn word(name: &str) -> String {
+pub fn shell_quote(name: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-._/:@%+,".contains(c);
     if !name.is_empty() && name.chars().all(plain) {
         name.to_owned()
@@ -61,14 +61,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_access_is_told_with_the_command_that_permits_it() {
+    fn denied_access_suggests_grant_command() {
         let set = |vhost: &str| {
             Some(format!(
                 "warrenctl permission set al --vhost {vhost} --configure … --write … --read …"
             ))
         };
         let topic = "warrenctl topic-permission set al 't t' --vhost / --write … --read …";
-        for (reason, how) in [
+        for (reason, expected) in [
             (
                 "not_authorised: access to queue 'q' in vhost '/' refused for user 'al'",
                 set("/"),
@@ -92,14 +92,17 @@ mod tests {
             ("not_authorised: Not administrator user", None),
             ("not_authorised: Login failed", None),
         ] {
-            assert_eq!(permitting(reason, "al"), how, "{reason}");
+            assert_eq!(grant_command(reason, "al"), expected, "{reason}");
         }
     }
 
     #[test]
-    fn the_nodes_reason_is_kept() {
+    fn error_reason_joins_error_and_reason_fields() {
         let body = serde_json::json!({"error": "bad_request", "reason": "no such vhost"});
-        assert_eq!(reason(&body), Some("bad_request: no such vhost".to_owned()));
-        assert_eq!(reason(&serde_json::json!({"status": "failed"})), None);
+        assert_eq!(
+            error_reason(&body),
+            Some("bad_request: no such vhost".to_owned())
+        );
+        assert_eq!(error_reason(&serde_json::json!({"status": "failed"})), None);
     }
 }

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use ureq::tls::{PemItem, RootCerts, TlsConfig};
 
-use super::MOMENT;
+use super::MIN_TIMEOUT;
 use crate::failure::Failure;
 
 /// The first byte of an alert, which is what TLS answers to anything else.
 const TLS_ALERT: u8 = 21;
 
 /// Trust over HTTPS: the CA that the command line names, and nobody else.
-pub(super) fn tls(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Failure> {
+pub(super) fn tls_config(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Failure> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
     let Some(path) = ca else {
@@ -51,7 +51,7 @@ pub(super) fn tls(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Failure> {
 }
 
 /// The message for when the node speaks TLS and the address does not, or the other way round.
-pub(super) fn other_scheme(url: &str, error: &ureq::Error) -> Option<String> {
+pub(super) fn scheme_mismatch(url: &str, error: &ureq::Error) -> Option<String> {
     use ureq::Error::{Io, Protocol};
     if let (Io(error), Some(rest)) = (error, url.strip_prefix("https://")) {
         let inner = error.get_ref()?.downcast_ref::<rustls::Error>()?;
@@ -60,19 +60,19 @@ pub(super) fn other_scheme(url: &str, error: &ureq::Error) -> Option<String> {
         });
     }
     let rest = url.strip_prefix("http://")?;
-    (matches!(error, Protocol(_)) && greets_in_tls(rest))
+    (matches!(error, Protocol(_)) && responds_with_tls_alert(rest))
         .then(|| format!("{url} cannot be asked: it speaks TLS: try https://{rest}, with --ca"))
 }
 
 /// Whether plain HTTP is answered with an alert of TLS there.
-fn greets_in_tls(address: &str) -> bool {
+fn responds_with_tls_alert(address: &str) -> bool {
     let mut first = [0];
-    let asked = TcpStream::connect(address).and_then(|mut stream| {
-        stream.set_read_timeout(Some(MOMENT))?;
+    let probe = TcpStream::connect(address).and_then(|mut stream| {
+        stream.set_read_timeout(Some(MIN_TIMEOUT))?;
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
         stream.read_exact(&mut first)
     });
-    asked.is_ok() && first == [TLS_ALERT]
+    probe.is_ok() && first == [TLS_ALERT]
 }
 
 #[cfg(test)]
@@ -80,14 +80,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn https_needs_a_ca() {
+    fn https_requires_ca() {
         let file = std::path::Path::new("/nonexistent/ca.pem");
         for (url, ca, usable) in [
             ("http://n", None, true),
             ("https://n", None, false),
             ("https://n", Some(file), false),
         ] {
-            let code = tls(url, ca)
+            let code = tls_config(url, ca)
                 .map(drop)
                 .map_err(|failure| failure.exit_code());
             assert_eq!(code, if usable { Ok(()) } else { Err(78) }, "{url} {ca:?}");

@@ -52,13 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_virtual_host_is_one_path_segment() {
+    fn segment_encodes_reserved_characters() {
         assert_eq!(segment("/"), "%2F");
         assert_eq!(segment("a b/ü~.-_"), "a%20b%2F%C3%BC~.-_");
     }
 
     #[test]
-    fn addresses_are_taken_with_or_without_scheme() {
+    fn base_url_accepts_optional_scheme() {
         assert_eq!(
             base_url("127.0.0.1:15672"),
             Ok("http://127.0.0.1:15672".to_owned())

@@ -24,7 +24,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn values_are_json_or_text() {
+    fn value_parses_as_json_or_falls_back_to_string() {
         let value = |text: &str| pair(text).map(|(_, value)| value);
         assert_eq!(value("a=5"), Ok(json!(5)));
         assert_eq!(value("a=\"5\""), Ok(json!("5")));

@@ -25,10 +25,10 @@ pub enum Verb {
     List(ListOptions),
     /// Bind a queue or an exchange to an exchange.
     #[command(after_help = "Example: warrenctl binding declare events orders --key orders.#")]
-    Declare(Ends),
+    Declare(BindingArgs),
     /// Take a binding away.
     #[command(after_help = "Example: warrenctl binding delete events orders --key orders.# --yes")]
-    Delete(Ends),
+    Delete(BindingArgs),
 }
 
 /// The kind of a binding's destination.
@@ -42,7 +42,7 @@ pub enum To {
 
 /// A binding, by all that identifies it.
 #[derive(Debug, clap::Args)]
-pub struct Ends {
+pub struct BindingArgs {
     /// The exchange that messages come from.
     source: String,
     /// The queue or exchange that they go to.
@@ -61,7 +61,7 @@ pub struct Ends {
     arguments: Vec<(String, Value)>,
 }
 
-impl Ends {
+impl BindingArgs {
     fn path(&self) -> String {
         let destination = match self.to {
             To::Queue => format!("q/{}", segment(&self.destination)),
@@ -79,37 +79,40 @@ impl Ends {
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "bindings", options, &COLUMNS),
-        Verb::Declare(ends) => {
+        Verb::Declare(binding) => {
             let body = json!({
-                "routing_key": ends.key,
-                "arguments": arguments::object(&ends.arguments),
+                "routing_key": binding.key,
+                "arguments": arguments::object(&binding.arguments),
             });
-            let done = format!("'{}' is bound to '{}'", ends.destination, ends.source);
-            context.change(Method::Post, &ends.path(), Some(&body), &done)
+            let done = format!("'{}' is bound to '{}'", binding.destination, binding.source);
+            context.send_change(Method::Post, &binding.path(), Some(&body), &done)
         }
-        Verb::Delete(ends) => delete(context, ends),
+        Verb::Delete(binding) => delete(context, binding),
     }
 }
 
 /// Finds the binding's own name among those between the two ends, and deletes it.
-fn delete(context: &Context, ends: &Ends) -> Result<(), Failure> {
-    let path = ends.path();
-    let answer = context.client.get(&path, &[])?;
-    let wanted = arguments::object(&ends.arguments);
-    let found = listing::rows(&answer, &path)?
+fn delete(context: &Context, binding: &BindingArgs) -> Result<(), Failure> {
+    let path = binding.path();
+    let response = context.client.get(&path, &[])?;
+    let wanted = arguments::object(&binding.arguments);
+    let found = listing::rows(&response, &path)?
         .iter()
-        .find(|row| row["routing_key"] == ends.key.as_str() && row["arguments"] == wanted);
+        .find(|row| row["routing_key"] == binding.key.as_str() && row["arguments"] == wanted);
     let Some(name) = found.and_then(|row| row["properties_key"].as_str()) else {
         return Err(Failure::Data(format!(
             "there is no binding from '{}' to '{}' in vhost '{}' with key '{}' and arguments {wanted}; `warrenctl binding list` shows those that there are",
-            ends.source, ends.destination, ends.vhost, ends.key
+            binding.source, binding.destination, binding.vhost, binding.key
         )));
     };
-    context.ask_if_meant(&format!(
+    context.confirm(&format!(
         "Take the binding of '{}' to '{}' with key '{}' away",
-        ends.destination, ends.source, ends.key
+        binding.destination, binding.source, binding.key
     ))?;
     let path = format!("{path}/{}", segment(name));
-    let done = format!("'{}' is unbound from '{}'", ends.destination, ends.source);
-    context.change(Method::Delete, &path, None, &done)
+    let done = format!(
+        "'{}' is unbound from '{}'",
+        binding.destination, binding.source
+    );
+    context.send_change(Method::Delete, &path, None, &done)
 }

@@ -47,30 +47,30 @@ pub struct Generate {
 }
 
 /// The notice about a new CA.
-const ONLY_HERE: &str = "what it signs is trusted only where this CA is: for a cluster that is there already, name the folder with its ca.key in --folder";
+const NEW_CA_WARNING: &str = "what it signs is trusted only where this CA is: for a cluster that is there already, name the folder with its ca.key in --folder";
 
 /// The notice about a CA that is new since the one before has ended.
-fn renewed(ended: &str) -> String {
+fn expired_ca_warning(expired_on: &str) -> String {
     format!(
-        "the one before ended on {ended}, and what it has signed is of no use any more: make the certificates of all nodes and clients anew, and put the new ca.pem where the old one is"
+        "the one before ended on {expired_on}, and what it has signed is of no use any more: make the certificates of all nodes and clients anew, and put the new ca.pem where the old one is"
     )
 }
 
 /// Refuses a folder with half of a CA. One without its key is a copy, as nodes have it: a new one
 /// in its place would cut them off from the others.
-fn check_ca(folder: &Path) -> Result<(), Failure> {
-    let is_there = |name: &str| folder.join(name).exists();
-    match (is_there("ca.pem"), is_there("ca.key")) {
+fn check_ca(dir: &Path) -> Result<(), Failure> {
+    let exists = |name: &str| dir.join(name).exists();
+    match (exists("ca.pem"), exists("ca.key")) {
         (true, true) | (false, false) => Ok(()),
         (certificate, _) => {
-            let (there, lacks) = if certificate {
+            let (present, missing) = if certificate {
                 ("ca.pem", "ca.key")
             } else {
                 ("ca.key", "ca.pem")
             };
             Err(Failure::Data(format!(
-                "{} is there without {lacks}, and both are needed to sign: name the folder where ca.key is in --folder, or another one for a new CA",
-                folder.join(there).display()
+                "{} is there without {missing}, and both are needed to sign: name the folder where ca.key is in --folder, or another one for a new CA",
+                dir.join(present).display()
             )))
         }
     }
@@ -83,18 +83,18 @@ pub fn run(verb: &Verb, quiet: bool) -> Result<(), Failure> {
     if let Some(name) = options.names.iter().find(|name| {
         name.is_empty() || name.starts_with('.') || name.contains('/') || *name == "ca"
     }) {
-        let whose = if options.client { "user" } else { "node" };
+        let kind = if options.client { "user" } else { "node" };
         return Err(Failure::Usage(format!(
-            "'{name}' cannot be the name of a {whose} here: it becomes that of a file"
+            "'{name}' cannot be the name of a {kind} here: it becomes that of a file"
         )));
     }
     check_ca(&options.folder)?;
-    let made = if options.client {
+    let generated = if options.client {
         warren_certificates::ensure_clients(&options.folder, &options.names)
     } else {
         warren_certificates::ensure(&options.folder, &options.names, &options.hosts)
     };
-    let made = made.map_err(|error| match error {
+    let generated = generated.map_err(|error| match error {
         Error::File { .. } => Failure::Output(error.to_string()),
         Error::Authority { .. } | Error::Certificate { .. } | Error::Kind { .. } => {
             Failure::Data(error.to_string())
@@ -103,24 +103,24 @@ pub fn run(verb: &Verb, quiet: bool) -> Result<(), Failure> {
     if quiet {
         return Ok(());
     }
-    if let Some(new) = made.ca {
+    if let Some(new) = generated.ca {
         let ca = options.folder.join("ca.pem");
         output::write(&format!("made a NEW CA, {}\n", ca.display()))?;
-        let why = match new {
-            NewCa::First => ONLY_HERE.to_owned(),
-            NewCa::Renewed { ended } => renewed(&ended),
+        let warning = match new {
+            NewCa::First => NEW_CA_WARNING.to_owned(),
+            NewCa::Renewed { expired_on: ended } => expired_ca_warning(&ended),
         };
         // Nobody may be reading any more, which is no reason to fail.
-        let _ = writeln!(std::io::stderr().lock(), "{why}");
+        let _ = writeln!(std::io::stderr().lock(), "{warning}");
     }
     for name in &options.names {
         let file = options.folder.join(format!("{name}.pem"));
-        let word = if made.names.contains(name) {
+        let action = if generated.names.contains(name) {
             "made"
         } else {
             "kept"
         };
-        output::write(&format!("{word} {}\n", file.display()))?;
+        output::write(&format!("{action} {}\n", file.display()))?;
     }
     Ok(())
 }

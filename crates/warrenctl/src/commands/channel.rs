@@ -28,12 +28,12 @@ pub enum Verb {
     List(ListOptions),
     /// Show a channel with its consumers and rates.
     #[command(after_help = "Example: warrenctl channel show '10.0.0.7:40012 -> 10.0.0.1:5672 (1)'")]
-    Show(Name),
+    Show(ChannelArg),
 }
 
 /// A channel.
 #[derive(Debug, clap::Args)]
-pub struct Name {
+pub struct ChannelArg {
     /// Its name, as the list has it.
     name: String,
 }
@@ -42,9 +42,9 @@ pub struct Name {
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(ListOptions { vhost }) => list(context, vhost.as_deref(), &COLUMNS),
-        Verb::Show(Name { name }) => {
+        Verb::Show(ChannelArg { name }) => {
             let path = format!("/api/channels/{}", segment(name));
-            context.object(&context.client.get(&path, &[])?)
+            context.print_object(&context.client.get(&path, &[])?)
         }
     }
 }
@@ -55,6 +55,6 @@ pub fn list(context: &Context, vhost: Option<&str>, columns: &[&str]) -> Result<
         Some(vhost) => format!("/api/vhosts/{}/channels", segment(vhost)),
         None => "/api/channels".to_owned(),
     };
-    let answer = context.client.get(&path, &[])?;
-    context.list(&answer, &path, columns)
+    let response = context.client.get(&path, &[])?;
+    context.print_list(&response, &path, columns)
 }

@@ -23,7 +23,7 @@ pub struct Options {
 
 impl Options {
     /// A check that needs to know nothing.
-    pub fn of(check: &str) -> Self {
+    pub fn named(check: &str) -> Self {
         Self {
             check: vec![check.to_owned()],
         }
@@ -32,22 +32,22 @@ impl Options {
 
 /// Runs the check.
 pub fn run(context: &Context, Options { check }: &Options) -> Result<(), Failure> {
-    known(check)?;
+    validate_check(check)?;
     let parts: Vec<String> = check.iter().map(|part| segment(part)).collect();
     let path = format!("/api/health/checks/{}", parts.join("/"));
-    let answer = context.client.exchange(&Request::of(Method::Get, &path))?;
-    let body: Option<Value> = serde_json::from_str(&answer.text).ok();
+    let response = context.client.send_raw(&Request::new(Method::Get, &path))?;
+    let body: Option<Value> = serde_json::from_str(&response.text).ok();
     let status = body.as_ref().and_then(|body| body.get("status"));
-    if answer.status == 503 && status.and_then(Value::as_str) == Some("failed") {
+    if response.status == 503 && status.and_then(Value::as_str) == Some("failed") {
         let body = body.unwrap_or_default();
-        context.object(&body)?;
+        context.print_object(&body)?;
         let reason = body["reason"].as_str().unwrap_or("it gives no reason");
         return Err(Failure::Unhealthy(format!(
             "the check has failed: {reason}"
         )));
     }
-    let body = context.client.expected(answer)?;
-    context.object(&body)
+    let body = context.client.parse_response(response)?;
+    context.print_object(&body)
 }
 
 /// All checks, and how many words each takes besides: at least, at most, and which.
@@ -74,10 +74,12 @@ const CHECKS: [(&str, usize, usize, &str); 14] = [
 ];
 
 /// Refuses a check that there is not, or that lacks what it needs to know.
-fn known(check: &[String]) -> Result<(), Failure> {
+fn validate_check(check: &[String]) -> Result<(), Failure> {
     let name = check.first().map(String::as_str).unwrap_or_default();
-    let Some((_, least, most, shown)) = CHECKS.iter().find(|(known, ..)| *known == name) else {
-        let near = CHECKS.iter().map(|(known, ..)| *known);
+    let Some((_, min_args, max_args, usage)) =
+        CHECKS.iter().find(|(candidate, ..)| *candidate == name)
+    else {
+        let near = CHECKS.iter().map(|(candidate, ..)| *candidate);
         let near = near.max_by(|a, b| strsim::jaro(a, name).total_cmp(&strsim::jaro(b, name)));
         let tip = near.filter(|near| strsim::jaro(near, name) > 0.7);
         let tip = tip.map_or_else(String::new, |near| format!("; did you mean '{near}'?"));
@@ -85,12 +87,12 @@ fn known(check: &[String]) -> Result<(), Failure> {
             "there is no check '{name}'{tip}; `warrenctl check --help` names all"
         )));
     };
-    if (*least..=*most).contains(&(check.len() - 1)) {
+    if (*min_args..=*max_args).contains(&(check.len() - 1)) {
         return Ok(());
     }
     Err(Failure::Usage(format!(
         "use: warrenctl check {}",
-        format!("{name} {shown}").trim_end()
+        format!("{name} {usage}").trim_end()
     )))
 }
 
@@ -99,10 +101,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mistakes_are_told_before_anybody_is_asked() {
-        let known = |text: &str| {
+    fn invalid_check_is_rejected_locally() {
+        let validate = |text: &str| {
             let words: Vec<String> = text.split(' ').map(str::to_owned).collect();
-            known(&words).map_err(|failure| failure.to_string())
+            validate_check(&words).map_err(|failure| failure.to_string())
         };
         for good in [
             "alarms",
@@ -111,12 +113,15 @@ mod tests {
             "metadata-store initialized with-data",
             "quorum-queues-without-elected-leaders vhost / pattern ^q",
         ] {
-            assert_eq!(known(good), Ok(()), "{good}");
+            assert_eq!(validate(good), Ok(()), "{good}");
         }
-        let unknown = known("alarm").err().unwrap_or_default();
+        let unknown = validate("alarm").err().unwrap_or_default();
         assert!(unknown.contains("did you mean 'alarms'?"), "{unknown}");
-        let lacks = known("port-listener").err().unwrap_or_default();
-        assert!(lacks.contains("check port-listener PORT"), "{lacks}");
-        assert!(known("alarms now").is_err() && known("xyz").is_err());
+        let missing_argument = validate("port-listener").err().unwrap_or_default();
+        assert!(
+            missing_argument.contains("check port-listener PORT"),
+            "{missing_argument}"
+        );
+        assert!(validate("alarms now").is_err() && validate("xyz").is_err());
     }
 }

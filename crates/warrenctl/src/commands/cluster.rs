@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::output::{self, Table};
 
 /// The columns of the table of nodes.
-const MEMBERS: [&str; 13] = [
+const MEMBER_COLUMNS: [&str; 13] = [
     "name",
     "node",
     "up",
@@ -57,7 +57,7 @@ Example: warrenctl cluster health --output json")]
     Drain(Drain),
     /// Give a drained node its share of replicas and leaderships again.
     #[command(after_help = "Example: warrenctl cluster revive node2 --wait")]
-    Revive(Leaving),
+    Revive(NodeMoveArgs),
     /// Take a node that is down out of the cluster for good. A node that is up is drained and stopped first.
     #[command(after_help = "Example: warrenctl cluster forget node2 --yes")]
     Forget(Forget),
@@ -68,7 +68,7 @@ Example: warrenctl cluster health --output json")]
 
 /// Which node, and whether to wait for it.
 #[derive(Debug, clap::Args)]
-pub struct Leaving {
+pub struct NodeMoveArgs {
     /// The node's name.
     node: String,
     /// Wait until all has moved, and show how far it is.
@@ -83,7 +83,7 @@ pub struct Leaving {
 #[derive(Debug, clap::Args)]
 pub struct Drain {
     #[command(flatten)]
-    leaving: Leaving,
+    leaving: NodeMoveArgs,
     /// Even if durable queues have one copy left then, as when one of two nodes is to leave the cluster.
     #[arg(long)]
     force: bool,
@@ -111,7 +111,7 @@ pub struct AwaitReady {
 }
 
 /// How often progress is looked at.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs one verb.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
@@ -120,10 +120,10 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Health => health::run(context),
         Verb::New(options) => new_cluster::run(options, context.quiet),
         Verb::Join(options) => join::join(context, options),
-        Verb::Drain(Drain { leaving, force }) => empty(context, leaving, *force),
+        Verb::Drain(Drain { leaving, force }) => drain_node(context, leaving, *force),
         Verb::Revive(options) => revive(context, options),
         Verb::Forget(Forget { node, force }) => {
-            context.ask_if_meant(&format!("Take node '{node}' out of the cluster for good"))?;
+            context.confirm(&format!("Take node '{node}' out of the cluster for good"))?;
             forget(context, node, *force)
         }
         Verb::AwaitReady(options) => await_ready(context, options),
@@ -131,32 +131,32 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 }
 
 /// Empties a node, if durable queues keep two copies.
-pub fn drain(context: &Context, options: &Leaving) -> Result<(), Failure> {
-    empty(context, options, false)
+pub fn drain(context: &Context, options: &NodeMoveArgs) -> Result<(), Failure> {
+    drain_node(context, options, false)
 }
 
-fn empty(context: &Context, options: &Leaving, force: bool) -> Result<(), Failure> {
-    context.ask_if_meant(&format!(
+fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<(), Failure> {
+    context.confirm(&format!(
         "Move all replicas and leaderships away from node '{}'",
         options.node
     ))?;
-    let answer = move_node(context, "drain", &options.node, force)?;
-    if let Some(fewer) = fewer_copies(&answer) {
-        context.done(&fewer);
+    let response = post_membership_change(context, "drain", &options.node, force)?;
+    if let Some(warning) = reduced_replicas_warning(&response) {
+        context.print_status(&warning);
     }
     if !options.wait {
-        return tell(context, &answer);
+        return print_result(context, &response);
     }
-    let what = format!("node '{}' is drained", options.node);
-    let patience = Duration::from_secs(options.timeout);
-    wait(context, patience, &what, || {
-        let entry = member(context, &options.node)?;
+    let goal = format!("node '{}' is drained", options.node);
+    let timeout = Duration::from_secs(options.timeout);
+    poll_until(context, timeout, &goal, || {
+        let entry = fetch_member(context, &options.node)?;
         // One that is down does not say what it still has on its disk: that is removed when it is back, and nobody counts on it.
         let is_down = entry.get("up") == Some(&Value::Bool(false));
-        let none = |name: &str| entry.get(name).and_then(Value::as_u64) == Some(0);
-        let is_left_out = is_down && none("shards_placed") && none("shards_led");
+        let is_zero = |name: &str| entry.get(name).and_then(Value::as_u64) == Some(0);
+        let is_down_and_unused = is_down && is_zero("shards_placed") && is_zero("shards_led");
         let is_draining = entry.get("draining") == Some(&Value::Bool(true));
-        if entry.get("drained") == Some(&Value::Bool(true)) || is_draining && is_left_out {
+        if entry.get("drained") == Some(&Value::Bool(true)) || is_draining && is_down_and_unused {
             return Ok(None);
         }
         if !is_draining {
@@ -173,19 +173,19 @@ fn empty(context: &Context, options: &Leaving, force: bool) -> Result<(), Failur
             count("shards_led")
         )))
     })?;
-    tell_anew(context, answer, &options.node)
+    print_refreshed_result(context, response, &options.node)
 }
 
 /// Gives a drained node its share again.
-pub fn revive(context: &Context, options: &Leaving) -> Result<(), Failure> {
-    let answer = move_node(context, "revive", &options.node, false)?;
+pub fn revive(context: &Context, options: &NodeMoveArgs) -> Result<(), Failure> {
+    let response = post_membership_change(context, "revive", &options.node, false)?;
     if !options.wait {
-        return tell(context, &answer);
+        return print_result(context, &response);
     }
-    let what = format!("node '{}' has its share again", options.node);
-    let patience = Duration::from_secs(options.timeout);
-    wait(context, patience, &what, || {
-        let entry = member(context, &options.node)?;
+    let goal = format!("node '{}' has its share again", options.node);
+    let timeout = Duration::from_secs(options.timeout);
+    poll_until(context, timeout, &goal, || {
+        let entry = fetch_member(context, &options.node)?;
         if entry.get("up") != Some(&Value::Bool(true)) {
             let node = &options.node;
             return Ok(Some(format!(
@@ -193,7 +193,7 @@ pub fn revive(context: &Context, options: &Leaving) -> Result<(), Failure> {
             )));
         }
         let placed = entry.get("shards_placed").and_then(Value::as_u64);
-        let moves = moves(context)?;
+        let moves = count_pending_moves(context)?;
         Ok(match (placed, moves) {
             (Some(1..), 0) => None,
             (placed, moves) => Some(format!(
@@ -203,65 +203,68 @@ pub fn revive(context: &Context, options: &Leaving) -> Result<(), Failure> {
             )),
         })
     })?;
-    tell_anew(context, answer, &options.node)
+    print_refreshed_result(context, response, &options.node)
 }
 
 /// Takes a node out of the cluster without asking.
 pub fn forget(context: &Context, node: &str, force: bool) -> Result<(), Failure> {
-    let answer = move_node(context, "forget", node, force)?;
-    context.object(&answer)
+    let response = post_membership_change(context, "forget", node, force)?;
+    context.print_object(&response)
 }
 
 /// Gives the cluster another name.
 pub fn rename(context: &Context, name: &str) -> Result<(), Failure> {
     let done = format!("the cluster is called '{name}'");
     let body = json!({"name": name});
-    context.change(Method::Put, "/api/cluster-name", Some(&body), &done)
+    context.send_change(Method::Put, "/api/cluster-name", Some(&body), &done)
 }
 
 /// How long a node may take to start.
-pub const STARTUP: Duration = Duration::from_secs(300);
+pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Waits until the node that is asked serves.
-pub fn await_node(context: &Context, patience: Duration) -> Result<(), Failure> {
-    wait(context, patience, "the node serves", || {
+pub fn await_node(context: &Context, timeout: Duration) -> Result<(), Failure> {
+    poll_until(context, timeout, "the node serves", || {
         match context.client.get("/api/health", &[]) {
             Ok(_) => Ok(None),
-            Err(Failure::Unavailable(why)) => Ok(Some(why)),
+            Err(Failure::Unavailable(reason)) => Ok(Some(reason)),
             Err(other) => Err(other),
         }
     })
 }
 
 /// Waits until so many nodes are up, whatever the others do.
-pub fn await_online(context: &Context, count: usize, patience: Duration) -> Result<(), Failure> {
-    wait(context, patience, &format!("{count} nodes are up"), || {
-        let answer = match context.client.get("/api/cluster", &[]) {
-            Err(Failure::Unavailable(why)) => return Ok(Some(why)),
+pub fn await_online(context: &Context, count: usize, timeout: Duration) -> Result<(), Failure> {
+    poll_until(context, timeout, &format!("{count} nodes are up"), || {
+        let response = match context.client.get("/api/cluster", &[]) {
+            Err(Failure::Unavailable(reason)) => return Ok(Some(reason)),
             other => other?,
         };
-        let up = members(&answer)?.iter().filter(|m| m["up"] == true).count();
+        let up = members(&response)?
+            .iter()
+            .filter(|m| m["up"] == true)
+            .count();
         Ok((up < count).then(|| format!("{up} of {count} nodes are up")))
     })
 }
 
 fn await_ready(context: &Context, options: &AwaitReady) -> Result<(), Failure> {
-    let patience = Duration::from_secs(options.timeout);
-    wait(context, patience, "the cluster is ready", || {
+    let timeout = Duration::from_secs(options.timeout);
+    poll_until(context, timeout, "the cluster is ready", || {
         // A node that does not answer yet is what is waited for.
         match why_not_ready(context, options.nodes) {
-            Err(Failure::Unavailable(why)) => Ok(Some(why)),
+            Err(Failure::Unavailable(reason)) => Ok(Some(reason)),
             other => other,
         }
     })
 }
 
 fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Failure> {
-    let answer = context.client.get("/api/cluster", &[])?;
-    if answer.get("lease_held") != Some(&Value::Bool(true)) {
+    let response = context.client.get("/api/cluster", &[])?;
+    if response.get("lease_held") != Some(&Value::Bool(true)) {
         return Ok(Some("the node that is asked may not route yet".to_owned()));
     }
-    let all = members(&answer)?;
+    let all = members(&response)?;
     let up = all
         .iter()
         .filter(|m| m.get("up") == Some(&Value::Bool(true)));
@@ -273,13 +276,13 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
         )));
     }
     let ring = context.client.get("/api/ring", &[])?;
-    let owners = listing::rows(ring.get("owners").unwrap_or(&Value::Null), "/api/ring")?;
-    let led = owners.iter().filter(|owner| !owner.is_null()).count();
-    if led < owners.len() {
-        let without = owners.iter().position(Value::is_null).unwrap_or_default();
-        let all = owners.len();
+    let leaders = listing::rows(ring.get("owners").unwrap_or(&Value::Null), "/api/ring")?;
+    let led = leaders.iter().filter(|leader| !leader.is_null()).count();
+    if led < leaders.len() {
+        let leaderless = leaders.iter().position(Value::is_null).unwrap_or_default();
+        let all = leaders.len();
         return Ok(Some(format!(
-            "{led} of {all} shards have a leader, and shard {without} has none"
+            "{led} of {all} shards have a leader, and shard {leaderless} has none"
         )));
     }
     let moves = listing::rows(ring.get("moves").unwrap_or(&Value::Null), "/api/ring")?;
@@ -288,63 +291,72 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
     Ok((arriving > 0).then(|| format!("{arriving} replicas do not have everything yet")))
 }
 
-fn move_node(context: &Context, verb: &str, node: &str, force: bool) -> Result<Value, Failure> {
+fn post_membership_change(
+    context: &Context,
+    verb: &str,
+    node: &str,
+    force: bool,
+) -> Result<Value, Failure> {
     let path = format!("/api/cluster/{verb}/{}", segment(node));
     let query = [("force", "true")];
-    context.client.send_with(&Request {
+    context.client.send_request(&Request {
         query: if force { &query } else { &[] },
-        ..Request::of(Method::Post, &path)
+        ..Request::new(Method::Post, &path)
     })
 }
 
 /// Says what comes of a node's leaving: a word about what was done, unless a program has asked for it.
-fn tell(context: &Context, answer: &Value) -> Result<(), Failure> {
+fn print_result(context: &Context, response: &Value) -> Result<(), Failure> {
     if context.quiet && context.format == Format::Table {
         return Ok(());
     }
-    context.object(answer)
+    context.print_object(response)
 }
 
 /// The same after a wait, with the numbers that the node has by now.
-fn tell_anew(context: &Context, mut answer: Value, node: &str) -> Result<(), Failure> {
-    let entry = member(context, node)?;
-    for (field, value) in answer.as_object_mut().into_iter().flatten() {
+fn print_refreshed_result(
+    context: &Context,
+    mut response: Value,
+    node: &str,
+) -> Result<(), Failure> {
+    let entry = fetch_member(context, node)?;
+    for (field, value) in response.as_object_mut().into_iter().flatten() {
         if let Some(now) = entry.get(field) {
             value.clone_from(now);
         }
     }
-    tell(context, &answer)
+    print_result(context, &response)
 }
 
 /// A notice for when durable queues have fewer copies than the cluster's nodes could hold.
-fn fewer_copies(answer: &Value) -> Option<String> {
-    let count = |name: &str| answer.get(name).and_then(Value::as_u64);
-    let (copies, at_most) = (count("copies")?, count("copies_at_most")?);
-    (copies < at_most).then(|| match copies {
+fn reduced_replicas_warning(response: &Value) -> Option<String> {
+    let count = |name: &str| response.get(name).and_then(Value::as_u64);
+    let (replicas, max_replicas) = (count("copies")?, count("copies_at_most")?);
+    (replicas < max_replicas).then(|| match replicas {
         1 => "durable queues have 1 copy from now on".to_owned(),
-        copies => format!("durable queues have {copies} copies from now on"),
+        remaining => format!("durable queues have {remaining} copies from now on"),
     })
 }
 
-fn member(context: &Context, node: &str) -> Result<Value, Failure> {
-    let answer = context.client.get("/api/cluster", &[])?;
-    let is_it = |member: &&Value| member.get("name").and_then(Value::as_str) == Some(node);
-    let found = members(&answer)?.iter().find(is_it).cloned();
+fn fetch_member(context: &Context, node: &str) -> Result<Value, Failure> {
+    let response = context.client.get("/api/cluster", &[])?;
+    let has_name = |member: &&Value| member.get("name").and_then(Value::as_str) == Some(node);
+    let found = members(&response)?.iter().find(has_name).cloned();
     found.ok_or_else(|| Failure::Data(format!("node '{node}' has left the cluster")))
 }
 
 /// A client of the node of that name. RabbitMQ's users have `rabbit@` before it.
-pub fn client_of(context: &Context, name: &str) -> Result<Client, Failure> {
-    let answer = context.client.get("/api/cluster", &[])?;
+pub fn client_for_node(context: &Context, name: &str) -> Result<Client, Failure> {
+    let response = context.client.get("/api/cluster", &[])?;
     let bare = name.strip_prefix("rabbit@").unwrap_or(name);
-    let is_it = |member: &&Value| {
-        let known = member.get("name").and_then(Value::as_str);
-        known == Some(name) || known == Some(bare)
+    let has_name = |member: &&Value| {
+        let member_name = member.get("name").and_then(Value::as_str);
+        member_name == Some(name) || member_name == Some(bare)
     };
-    let members = members(&answer)?;
+    let members = members(&response)?;
     let names = || members.iter().filter_map(|member| member["name"].as_str());
-    match members.iter().find(is_it) {
-        Some(member) => context.client.at(&answer, member),
+    match members.iter().find(has_name) {
+        Some(member) => context.client.for_member(&response, member),
         None => Err(Failure::Data(format!(
             "no node '{name}' in the cluster, which has {}",
             names().collect::<Vec<_>>().join(", ")
@@ -353,88 +365,88 @@ pub fn client_of(context: &Context, name: &str) -> Result<Client, Failure> {
 }
 
 /// The nodes' answers, in their order; all are asked at once.
-pub fn of_each<T: Send>(members: &[Value], ask: impl Fn(&Value) -> T + Sync) -> Vec<T> {
+pub fn query_members<T: Send>(members: &[Value], query: impl Fn(&Value) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
-        let ask = &ask;
-        let asked: Vec<_> = members
+        let query = &query;
+        let threads: Vec<_> = members
             .iter()
-            .map(|member| scope.spawn(move || ask(member)))
+            .map(|member| scope.spawn(move || query(member)))
             .collect();
-        let answers = asked.into_iter().map(|thread| match thread.join() {
-            Ok(answer) => answer,
+        let responses = threads.into_iter().map(|thread| match thread.join() {
+            Ok(response) => response,
             Err(panic) => std::panic::resume_unwind(panic),
         });
-        answers.collect()
+        responses.collect()
     })
 }
 
 /// Replicas and leaderships that are not where they belong.
-fn moves(context: &Context) -> Result<usize, Failure> {
+fn count_pending_moves(context: &Context) -> Result<usize, Failure> {
     let ring = context.client.get("/api/ring", &[])?;
     let moves = listing::rows(ring.get("moves").unwrap_or(&Value::Null), "/api/ring")?;
     Ok(moves.len())
 }
 
 /// Looks until there is nothing left to say, and says what has changed meanwhile.
-pub fn wait(
+pub fn poll_until(
     context: &Context,
-    patience: Duration,
-    what: &str,
-    mut look: impl FnMut() -> Result<Option<String>, Failure>,
+    timeout: Duration,
+    goal: &str,
+    mut poll: impl FnMut() -> Result<Option<String>, Failure>,
 ) -> Result<(), Failure> {
-    let until = Instant::now() + patience;
-    let mut said = String::new();
+    let deadline = Instant::now() + timeout;
+    let mut last_progress = String::new();
     loop {
-        let Some(progress) = look()? else {
-            context.done(what);
+        let Some(progress) = poll()? else {
+            context.print_status(goal);
             return Ok(());
         };
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(Failure::Unavailable(format!(
-                "after {} s it is not so yet that {what}: {progress}. It goes on: ask again with `warrenctl cluster status`",
-                patience.as_secs_f64()
+                "after {} s it is not so yet that {goal}: {progress}. It goes on: ask again with `warrenctl cluster status`",
+                timeout.as_secs_f64()
             )));
         }
-        if progress != said {
-            context.done(&progress);
-            said = progress;
+        if progress != last_progress {
+            context.print_status(&progress);
+            last_progress = progress;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 fn status(context: &Context) -> Result<(), Failure> {
-    let mut answer = context.client.get("/api/cluster", &[])?;
-    if let Some(members) = answer["members"].as_array_mut() {
+    let mut response = context.client.get("/api/cluster", &[])?;
+    if let Some(members) = response["members"].as_array_mut() {
         output::sort(members, "name");
     }
-    let members = members(&answer)?;
-    output::print(context.format, &answer, || {
-        let field = |name: &str| output::cell(answer.get(name).unwrap_or(&Value::Null));
+    let members = members(&response)?;
+    output::print(context.format, &response, || {
+        let field = |name: &str| output::cell(response.get(name).unwrap_or(&Value::Null));
         format!(
             "cluster {}, leader {}, term {}, level {}, applied index {}, this node may route: {}\n\n{}",
             field("cluster"),
-            leader(&answer, members),
+            leader_name(&response, members),
             field("term"),
             field("level"),
             field("applied_index"),
             field("lease_held"),
-            Table::of(&MEMBERS, members)
+            Table::from_objects(&MEMBER_COLUMNS, members)
         )
     })
 }
 
 /// The nodes in an answer of `/api/cluster`.
-pub fn members(answer: &Value) -> Result<&[Value], Failure> {
+pub fn members(response: &Value) -> Result<&[Value], Failure> {
     listing::rows(
-        answer.get("members").unwrap_or(&Value::Null),
+        response.get("members").unwrap_or(&Value::Null),
         "/api/cluster (members)",
     )
 }
 
 /// The leader by name where the answer has it by node id.
-fn leader(answer: &Value, members: &[Value]) -> String {
-    let leader = answer.get("leader").unwrap_or(&Value::Null);
+fn leader_name(response: &Value, members: &[Value]) -> String {
+    let leader = response.get("leader").unwrap_or(&Value::Null);
     let named = members
         .iter()
         .find(|member| !leader.is_null() && member.get("node") == Some(leader));
@@ -452,22 +464,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fewer_copies_are_told() {
-        let told =
-            |copies, at_most| fewer_copies(&json!({"copies": copies, "copies_at_most": at_most}));
-        assert_eq!(told(3, 3), None);
-        assert!(told(2, 3).is_some_and(|said| said.contains("have 2 copies")));
-        assert!(told(1, 2).is_some_and(|said| said.contains("have 1 copy ")));
+    fn reduced_replica_count_produces_warning() {
+        let warning = |replicas, max_replicas| {
+            reduced_replicas_warning(&json!({"copies": replicas, "copies_at_most": max_replicas}))
+        };
+        assert_eq!(warning(3, 3), None);
+        assert!(warning(2, 3).is_some_and(|text| text.contains("have 2 copies")));
+        assert!(warning(1, 2).is_some_and(|text| text.contains("have 1 copy ")));
     }
 
     #[test]
-    fn the_leader_is_shown_by_name() {
+    fn leader_id_resolves_to_name() {
         let members = [
             json!({"node": 1, "name": "node1"}),
             json!({"node": 2, "name": "node2"}),
         ];
-        assert_eq!(leader(&json!({"leader": 2}), &members), "node2");
-        assert_eq!(leader(&json!({"leader": "node1"}), &members), "node1");
-        assert_eq!(leader(&json!({"leader": null}), &members), "none");
+        assert_eq!(leader_name(&json!({"leader": 2}), &members), "node2");
+        assert_eq!(leader_name(&json!({"leader": "node1"}), &members), "node1");
+        assert_eq!(leader_name(&json!({"leader": null}), &members), "none");
     }
 }

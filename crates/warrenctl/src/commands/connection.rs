@@ -28,7 +28,7 @@ pub enum Verb {
     List(List),
     /// Show a connection with its channels.
     #[command(after_help = "Example: warrenctl connection show '10.0.0.7:40012 -> 10.0.0.1:5672'")]
-    Show(Name),
+    Show(ConnectionArg),
     /// Close a connection; its client is told the reason.
     #[command(
         after_help = "Example: warrenctl connection close '10.0.0.7:40012 -> 10.0.0.1:5672' --reason 'moving house' --yes"
@@ -52,7 +52,7 @@ pub struct List {
 
 /// A connection.
 #[derive(Debug, clap::Args)]
-pub struct Name {
+pub struct ConnectionArg {
     /// Its name, as the list has it.
     name: String,
 }
@@ -87,22 +87,22 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 (None, Some(user)) => format!("/api/connections/username/{}", segment(user)),
                 (None, None) => "/api/connections".to_owned(),
             };
-            let answer = context.client.get(&path, &[])?;
-            context.list(&answer, &path, &COLUMNS)
+            let response = context.client.get(&path, &[])?;
+            context.print_list(&response, &path, &COLUMNS)
         }
-        Verb::Show(Name { name }) => {
+        Verb::Show(ConnectionArg { name }) => {
             let path = format!("/api/connections/{}", segment(name));
-            let mut answer = context.client.get(&path, &[])?;
-            answer["channel_list"] = context.client.get(&format!("{path}/channels"), &[])?;
-            context.object(&answer)
+            let mut response = context.client.get(&path, &[])?;
+            response["channel_list"] = context.client.get(&format!("{path}/channels"), &[])?;
+            context.print_object(&response)
         }
         Verb::Close(Close { name, reason }) => {
-            context.ask_if_meant(&format!("Close connection '{name}'"))?;
+            context.confirm(&format!("Close connection '{name}'"))?;
             close(context, name, reason)
         }
         Verb::CloseAll(CloseAll { of_user, reason }) => {
-            context.ask_if_meant(&format!("Close all connections of user '{of_user}'"))?;
-            close_all(context, of_user, reason)
+            context.confirm(&format!("Close all connections of user '{of_user}'"))?;
+            close_user_connections(context, of_user, reason)
         }
     }
 }
@@ -114,21 +114,21 @@ pub fn close(context: &Context, name: &str, reason: &str) -> Result<(), Failure>
         &format!("/api/connections/{}", segment(name)),
         reason,
     )?;
-    context.done(&format!("connection '{name}' is told to close"));
+    context.print_status(&format!("connection '{name}' is told to close"));
     Ok(())
 }
 
 /// Closes a user's connections without asking.
-pub fn close_all(context: &Context, user: &str, reason: &str) -> Result<(), Failure> {
+pub fn close_user_connections(context: &Context, user: &str, reason: &str) -> Result<(), Failure> {
     let path = format!("/api/connections/username/{}", segment(user));
     delete(context, &path, reason)?;
-    context.done(&format!("connections of user '{user}' are told to close"));
+    context.print_status(&format!("connections of user '{user}' are told to close"));
     Ok(())
 }
 
 /// Closes the connections of all users, or of those in a virtual host, without asking; no more than
 /// `limit`, if that is not 0.
-pub fn close_everywhere(
+pub fn close_connections(
     context: &Context,
     vhost: Option<&str>,
     limit: usize,
@@ -138,12 +138,12 @@ pub fn close_everywhere(
         Some(vhost) => format!("/api/vhosts/{}/connections", segment(vhost)),
         None => "/api/connections".to_owned(),
     };
-    let answer = context.client.get(&path, &[])?;
-    let connections = listing::rows(&answer, &path)?;
+    let response = context.client.get(&path, &[])?;
+    let connections = listing::rows(&response, &path)?;
     let names = connections.iter().filter_map(|row| row["name"].as_str());
-    let most = if limit == 0 { usize::MAX } else { limit };
+    let max_count = if limit == 0 { usize::MAX } else { limit };
     let mut closed = 0;
-    for name in names.take(most) {
+    for name in names.take(max_count) {
         match delete(
             context,
             &format!("/api/connections/{}", segment(name)),
@@ -155,7 +155,7 @@ pub fn close_everywhere(
             Err(failure) => return Err(failure),
         }
     }
-    context.done(&format!("{closed} connections are told to close"));
+    context.print_status(&format!("{closed} connections are told to close"));
     Ok(())
 }
 
@@ -163,7 +163,7 @@ fn delete(context: &Context, path: &str, reason: &str) -> Result<(), Failure> {
     let headers = [("X-Reason", reason)];
     let request = Request {
         headers: &headers,
-        ..Request::of(Method::Delete, path)
+        ..Request::new(Method::Delete, path)
     };
-    context.client.send_with(&request).map(drop)
+    context.client.send_request(&request).map(drop)
 }

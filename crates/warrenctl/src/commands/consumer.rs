@@ -41,6 +41,6 @@ pub fn list(context: &Context, vhost: Option<&str>, columns: &[&str]) -> Result<
         Some(vhost) => format!("/api/consumers/{}", segment(vhost)),
         None => "/api/consumers".to_owned(),
     };
-    let answer = context.client.get(&path, &[])?;
-    context.list(&answer, &path, columns)
+    let response = context.client.get(&path, &[])?;
+    context.print_list(&response, &path, columns)
 }

@@ -17,13 +17,13 @@ use crate::output;
 use crate::text;
 
 /// Large definitions take their time.
-const DEADLINE: Duration = Duration::from_secs(130);
+const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(130);
 
 /// Where those of the whole cluster are.
-const ALL: &str = "/api/definitions";
+const CLUSTER_DEFINITIONS_PATH: &str = "/api/definitions";
 
 /// So many users that change are named.
-const NAMED_MAX: usize = 20;
+const LISTED_USERS_MAX: usize = 20;
 
 /// The verbs for definitions.
 #[derive(Debug, Subcommand)]
@@ -78,13 +78,13 @@ impl Options {
     fn path(&self) -> String {
         match &self.vhost {
             Some(vhost) => format!("/api/definitions/{}", segment(vhost)),
-            None => ALL.to_owned(),
+            None => CLUSTER_DEFINITIONS_PATH.to_owned(),
         }
     }
 }
 
 /// The file that is named, unless it stands for standard input or output.
-fn named(file: Option<&PathBuf>) -> Option<&PathBuf> {
+fn file_path(file: Option<&PathBuf>) -> Option<&PathBuf> {
     file.filter(|file| file.as_os_str() != "-")
 }
 
@@ -127,24 +127,24 @@ pub fn export(
     path: &str,
     for_rabbitmq: bool,
 ) -> Result<(), Failure> {
-    let mut answer = context.slowly("exporting definitions", || {
-        context.client.send_with(&Request {
-            deadline: Some(DEADLINE),
-            ..Request::of(Method::Get, path)
+    let mut response = context.with_progress("exporting definitions", || {
+        context.client.send_request(&Request {
+            timeout: Some(DEFINITIONS_TIMEOUT),
+            ..Request::new(Method::Get, path)
         })
     })?;
     if for_rabbitmq {
-        for note in for_rabbitmq::adapt(&mut answer) {
-            context.done(&note);
+        for note in for_rabbitmq::adapt(&mut response) {
+            context.print_status(&note);
         }
     }
-    let text = format!("{answer:#}\n");
-    let Some(file) = named(file) else {
+    let text = format!("{response:#}\n");
+    let Some(file) = file_path(file) else {
         return output::write(&text);
     };
     write_privately(context, file, &text)
         .map_err(|error| Failure::Output(format!("{}: {error}", file.display())))?;
-    context.done(&format!("definitions are written to {}", file.display()));
+    context.print_status(&format!("definitions are written to {}", file.display()));
     Ok(())
 }
 
@@ -158,7 +158,7 @@ fn write_privately(context: &Context, path: &Path, text: &str) -> std::io::Resul
     if file.metadata()?.is_file()
         && let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE))
     {
-        context.done(&format!("others may read {}: {error}", path.display()));
+        context.print_status(&format!("others may read {}: {error}", path.display()));
     }
     file.write_all(text.as_bytes())
 }
@@ -172,58 +172,58 @@ pub fn import(
     ignore: Option<&str>,
     force: Force,
 ) -> Result<(), Failure> {
-    let (name, read) = match named(file) {
-        Some(file) => (file.display().to_string(), text::of_file(file)),
-        None => ("standard input".to_owned(), text::of_standard_input()),
+    let (name, read) = match file_path(file) {
+        Some(file) => (file.display().to_string(), text::read_file(file)),
+        None => ("standard input".to_owned(), text::read_stdin()),
     };
     let text = read.map_err(|error| Failure::Input(format!("cannot read {name}: {error}")))?;
     let definitions: Value = serde_json::from_str(&text)
         .map_err(|error| Failure::Data(format!("{name} is not JSON: {error}")))?;
-    if path == ALL && is_of_one_vhost(&definitions) {
+    if path == CLUSTER_DEFINITIONS_PATH && is_single_vhost_export(&definitions) {
         return Err(Failure::Data(format!(
             "{name} has the definitions of one virtual host, and does not say of which: name the one to import them into with --vhost"
         )));
     }
-    let post = |what: &str, how: &str| {
-        let mut query = vec![(how, "true")];
+    let post = |action: &str, mode: &str| {
+        let mut query = vec![(mode, "true")];
         query.extend(ignore.map(|kinds| ("ignore", kinds)));
         query.extend(force.query());
         context
-            .slowly(&format!("{what} the definitions in {name}"), || {
-                context.client.send_with(&Request {
+            .with_progress(&format!("{action} the definitions in {name}"), || {
+                context.client.send_request(&Request {
                     query: &query,
                     body: Some(&definitions),
-                    deadline: Some(DEADLINE),
-                    ..Request::of(Method::Post, path)
+                    timeout: Some(DEFINITIONS_TIMEOUT),
+                    ..Request::new(Method::Post, path)
                 })
             })
-            .map_err(told_here)
+            .map_err(rewrite_ignore_hint)
     };
     if dry_run {
         let report = post("checking", "dry_run")?;
-        return output::print(context.format, &report, || planned(&report));
+        return output::print(context.format, &report, || format_dry_run(&report));
     }
     if !context.yes
-        && let Some(changes) = changed(&post("checking", "dry_run")?)
+        && let Some(changes) = change_summary(&post("checking", "dry_run")?)
     {
-        context.ask_if_meant(&format!(
+        context.confirm(&format!(
             "Change what is there already: {changes} (--dry-run says what else there is)"
         ))?;
     }
     let report = post("importing", "report")?;
-    context.done(&format!(
+    context.print_status(&format!(
         "the definitions in {name} are imported: {}",
-        told(&report)
+        import_summary(&report)
     ));
-    let idle = idle(&report);
-    if !idle.is_empty() {
-        context.done(&format!("without effect here:\n{idle}"));
+    let ineffective = format_without_effect(&report);
+    if !ineffective.is_empty() {
+        context.print_status(&format!("without effect here:\n{ineffective}"));
     }
     Ok(())
 }
 
 /// Whether definitions were exported of one virtual host: then these do not say in which they are. Policies and parameters do all the same.
-fn is_of_one_vhost(definitions: &Value) -> bool {
+fn is_single_vhost_export(definitions: &Value) -> bool {
     let kinds = ["queues", "exchanges", "bindings"];
     let lists = kinds.iter().filter_map(|kind| definitions[kind].as_array());
     let mut all = lists.flatten().peekable();
@@ -231,32 +231,32 @@ fn is_of_one_vhost(definitions: &Value) -> bool {
 }
 
 /// A refusal with this command's way to leave lists out, where the node tells the API's.
-fn told_here(failure: Failure) -> Failure {
+fn rewrite_ignore_hint(failure: Failure) -> Failure {
     if let Failure::Data(text) = &failure {
-        let ours = "use `definitions import` with --ignore ";
-        return Failure::Data(text.replace("add ?ignore=", ours));
+        let hint = "use `definitions import` with --ignore ";
+        return Failure::Data(text.replace("add ?ignore=", hint));
     }
     failure
 }
 
 /// The plan of an import, for people.
-fn planned(report: &Value) -> String {
-    let idle = idle(report);
-    let rest = if idle.is_empty() {
+fn format_dry_run(report: &Value) -> String {
+    let ineffective = format_without_effect(report);
+    let rest = if ineffective.is_empty() {
         "all of it has an effect here\n".to_owned()
     } else {
-        format!("without effect here:\n{idle}")
+        format!("without effect here:\n{ineffective}")
     };
-    format!("would be imported: {}\n{rest}", told(report))
+    format!("would be imported: {}\n{rest}", import_summary(report))
 }
 
 /// How much is made and changed.
-fn told(report: &Value) -> String {
-    let new = match counts(report, "creates", "") {
+fn import_summary(report: &Value) -> String {
+    let new = match format_counts(report, "creates", "") {
         Some(new) => format!("new {new}"),
         None => "nothing new".to_owned(),
     };
-    match changed(report) {
+    match change_summary(report) {
         Some(changed) => format!("{new}; changed {changed}"),
         None => format!("{new}; what was there before is as it was"),
     }
@@ -264,7 +264,7 @@ fn told(report: &Value) -> String {
 
 /// The existing objects that are changed, if any; users by their names, since a wrong one locks
 /// people out.
-fn changed(report: &Value) -> Option<String> {
+fn change_summary(report: &Value) -> Option<String> {
     let users = report.get("changed_users").and_then(Value::as_array);
     let named = users.into_iter().flatten().map(|user| {
         let parts = user["changes"].as_array().into_iter().flatten();
@@ -272,24 +272,24 @@ fn changed(report: &Value) -> Option<String> {
         format!("{}: {}", output::cell(&user["name"]), parts.join(", "))
     });
     let mut named: Vec<String> = named.collect();
-    if named.len() > NAMED_MAX {
-        let more = named.split_off(NAMED_MAX).len();
+    if named.len() > LISTED_USERS_MAX {
+        let more = named.split_off(LISTED_USERS_MAX).len();
         named.push(format!(
             "and {more} more, whom --dry-run --output json names"
         ));
     }
-    counts(report, "changes", &named.join("; "))
+    format_counts(report, "changes", &named.join("; "))
 }
 
 /// How many of each kind are made or changed, if any are, and which `users`.
-fn counts(report: &Value, of: &str, users: &str) -> Option<String> {
+fn format_counts(report: &Value, key: &str, users: &str) -> Option<String> {
     let fields = report
-        .get(of)
+        .get(key)
         .and_then(Value::as_object)
         .into_iter()
         .flatten();
-    let some = fields.filter(|(_, count)| count.as_u64() != Some(0));
-    let texts: Vec<String> = some
+    let nonzero = fields.filter(|(_, count)| count.as_u64() != Some(0));
+    let texts: Vec<String> = nonzero
         .map(|(kind, count)| match kind.as_str() {
             "users" if !users.is_empty() => format!("{count} users ({users})"),
             kind => format!("{count} {}", kind.replace('_', " ")),
@@ -299,15 +299,15 @@ fn counts(report: &Value, of: &str, users: &str) -> Option<String> {
 }
 
 /// The definitions without effect: one object a line, with all that is in it.
-fn idle(report: &Value) -> String {
+fn format_without_effect(report: &Value) -> String {
     let rows = report.get("without_effect").and_then(Value::as_array);
     let text = |row: &Value, key: &str| output::cell(row.get(key).unwrap_or(&Value::Null));
     let mut lines: Vec<(String, String)> = Vec::new();
     for row in rows.into_iter().flatten() {
-        let (object, what) = (text(row, "object"), text(row, "what"));
+        let (object, setting) = (text(row, "object"), text(row, "what"));
         match lines.last_mut() {
-            Some((last, parts)) if *last == object => *parts += &format!(", {what}"),
-            Some(_) | None => lines.push((object, what)),
+            Some((last, parts)) if *last == object => *parts += &format!(", {setting}"),
+            Some(_) | None => lines.push((object, setting)),
         }
     }
     let lines = lines
@@ -325,34 +325,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_that_change_are_named() {
+    fn change_summary_lists_changed_users() {
         let user = |name: &str| json!({"name": name, "changes": ["password", "tags"]});
         let report = |users: Vec<Value>| json!({"changes": {"users": users.len(), "queues": 0}, "changed_users": users});
-        assert_eq!(changed(&report(vec![])), None);
-        let two = changed(&report(vec![user("a"), user("b")])).unwrap();
+        assert_eq!(change_summary(&report(vec![])), None);
+        let two = change_summary(&report(vec![user("a"), user("b")])).unwrap();
         assert_eq!(two, "2 users (a: password, tags; b: password, tags)");
         let many = report((0..25).map(|n| user(&n.to_string())).collect());
-        assert!(changed(&many).unwrap().contains("and 5 more"));
+        assert!(change_summary(&many).unwrap().contains("and 5 more"));
         let older = json!({"changes": {"users": 1}});
         assert_eq!(
-            changed(&older).unwrap(),
+            change_summary(&older).unwrap(),
             "1 users",
             "of a node that does not name them"
         );
     }
 
     #[test]
-    fn an_export_of_one_virtual_host_is_known_by_what_it_leaves_out() {
+    fn single_vhost_export_is_detected_by_missing_vhost_fields() {
         let policies = json!([{"name": "p", "vhost": "shop"}]);
-        let of_one = json!({"queues": [{"name": "q"}], "exchanges": [], "policies": policies});
-        assert!(is_of_one_vhost(&of_one));
+        let single_vhost =
+            json!({"queues": [{"name": "q"}], "exchanges": [], "policies": policies});
+        assert!(is_single_vhost_export(&single_vhost));
         for other in [
             json!({"queues": [{"name": "q", "vhost": "shop"}], "exchanges": [{"name": "e"}]}),
             json!({"queues": [], "policies": policies}),
             json!({"queues": [7]}),
             json!([]),
         ] {
-            assert!(!is_of_one_vhost(&other), "{other}");
+            assert!(!is_single_vhost_export(&other), "{other}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::listing::{self, InVhost, ListOptions};
+use super::listing::{self, ListOptions, VhostResource};
 use super::{Context, arguments};
 use crate::client::{Method, Request, exchange_segment, segment};
 use crate::failure::Failure;
@@ -26,7 +26,7 @@ pub enum Verb {
     List(ListOptions),
     /// Show an exchange.
     #[command(after_help = "Example: warrenctl exchange show amq.topic")]
-    Show(InVhost),
+    Show(VhostResource),
     /// Declare an exchange; one that is there as asked stays as it is.
     #[command(
         after_help = "Example: warrenctl exchange declare events --type topic --argument alternate-exchange=lost"
@@ -41,7 +41,7 @@ pub enum Verb {
 #[derive(Debug, clap::Args)]
 pub struct Declare {
     #[command(flatten)]
-    exchange: InVhost,
+    exchange: VhostResource,
     /// direct, fanout, topic, headers, x-consistent-hash or x-delayed-message.
     #[arg(long = "type", default_value = "direct")]
     kind: String,
@@ -63,14 +63,14 @@ pub struct Declare {
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     #[command(flatten)]
-    exchange: InVhost,
+    exchange: VhostResource,
     /// Only if nothing is bound to it.
     #[arg(long)]
     if_unused: bool,
 }
 
-fn path(exchange: &InVhost) -> String {
-    let InVhost { name, vhost } = exchange;
+fn path(exchange: &VhostResource) -> String {
+    let VhostResource { name, vhost } = exchange;
     format!(
         "/api/exchanges/{}/{}",
         segment(vhost),
@@ -82,7 +82,7 @@ fn path(exchange: &InVhost) -> String {
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "exchanges", options, &COLUMNS),
-        Verb::Show(exchange) => context.object(&context.client.get(&path(exchange), &[])?),
+        Verb::Show(exchange) => context.print_object(&context.client.get(&path(exchange), &[])?),
         Verb::Declare(declare) => {
             let body = json!({
                 "type": declare.kind,
@@ -93,11 +93,11 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             });
             let path = path(&declare.exchange);
             let done = format!("exchange '{}' is declared", declare.exchange.name);
-            context.change(Method::Put, &path, Some(&body), &done)
+            context.send_change(Method::Put, &path, Some(&body), &done)
         }
         Verb::Delete(options) => {
-            let InVhost { name, vhost } = &options.exchange;
-            context.ask_if_meant(&format!(
+            let VhostResource { name, vhost } = &options.exchange;
+            context.confirm(&format!(
                 "Delete exchange '{name}' in vhost '{vhost}' and its bindings"
             ))?;
             let query: &[(&str, &str)] = if options.if_unused {
@@ -106,11 +106,11 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 &[]
             };
             let path = path(&options.exchange);
-            context.client.send_with(&Request {
+            context.client.send_request(&Request {
                 query,
-                ..Request::of(Method::Delete, &path)
+                ..Request::new(Method::Delete, &path)
             })?;
-            context.done(&format!("exchange '{name}' is deleted"));
+            context.print_status(&format!("exchange '{name}' is deleted"));
             Ok(())
         }
     }

@@ -28,40 +28,40 @@ const COLUMNS: [&str; 7] = [
 ];
 
 /// A shard that changes hands has no leader for less than this: nothing that anybody need hear of.
-const HANDOVER: Duration = Duration::from_millis(300);
+const HANDOVER_GRACE: Duration = Duration::from_millis(300);
 /// If all have answered within this, there is time to look again.
-const QUICK: Duration = Duration::from_secs(1);
+const RECHECK_BUDGET: Duration = Duration::from_secs(1);
 
 /// Runs the verb.
 pub fn run(context: &Context) -> Result<(), Failure> {
-    let begun = Instant::now();
+    let started = Instant::now();
     // All at once: each may wait for a node that hangs.
-    let (answer, ring, parked) = std::thread::scope(|scope| {
-        let parked = scope.spawn(|| parked(&context.client));
+    let (response, ring, parked) = std::thread::scope(|scope| {
+        let parked = scope.spawn(|| parked_warnings(&context.client));
         let ring = scope.spawn(|| context.client.get("/api/ring", &[]));
-        let answer = context.client.get("/api/cluster", &[("health", "true")]);
+        let response = context.client.get("/api/cluster", &[("health", "true")]);
         let ring = ring.join().unwrap_or_else(|panic| resume_unwind(panic));
         (
-            answer,
+            response,
             ring,
             parked.join().unwrap_or_else(|panic| resume_unwind(panic)),
         )
     });
-    let (answer, ring) = (answer?, ring?);
-    let members = cluster::members(&answer)?;
+    let (response, ring) = (response?, ring?);
+    let members = cluster::members(&response)?;
     // The first node may have waited for one that hangs, and another wait for it would be too long.
-    let spent = begun.elapsed();
-    let mut nodes = cluster::of_each(members, |member| {
-        of_node(&context.client, &answer, member, spent)
+    let spent = started.elapsed();
+    let mut nodes = cluster::query_members(members, |member| {
+        member_health(&context.client, &response, member, spent)
     });
     // The API has them by identity, which is drawn at random.
     nodes.sort_by_key(|node| output::cell(&node["name"]));
-    let mut shards = Shards::of(&ring);
-    if !shards.without_leader.is_empty() && begun.elapsed() < QUICK {
-        std::thread::sleep(HANDOVER);
-        shards = Shards::of(&context.client.get("/api/ring", &[])?);
+    let mut shards = DegradedShards::from_ring(&ring);
+    if !shards.without_leader.is_empty() && started.elapsed() < RECHECK_BUDGET {
+        std::thread::sleep(HANDOVER_GRACE);
+        shards = DegradedShards::from_ring(&context.client.get("/api/ring", &[])?);
     }
-    let (reasons, mut warnings) = judge(&answer, &shards, &nodes);
+    let (reasons, mut warnings) = evaluate_health(&response, &shards, &nodes);
     warnings.extend(parked);
     let shown = json!({"healthy": reasons.is_empty(), "reasons": reasons, "warnings": warnings, "nodes": nodes});
     output::print(context.format, &shown, || {
@@ -69,7 +69,7 @@ pub fn run(context: &Context) -> Result<(), Failure> {
         if !reasons.is_empty() {
             text.push('\n');
         }
-        text.push_str(&Table::of(&COLUMNS, &nodes).to_string());
+        text.push_str(&Table::from_objects(&COLUMNS, &nodes).to_string());
         if !warnings.is_empty() {
             let lines = warnings.iter().map(|line| format!("  {line}\n"));
             text.push_str(&format!("\nwarnings:\n{}", lines.collect::<String>()));
@@ -90,8 +90,8 @@ pub fn run(context: &Context) -> Result<(), Failure> {
 
 /// A warning for each queue with parked messages. A node that cannot say is told of elsewhere, and
 /// one of an older release has none.
-fn parked(client: &Client) -> Vec<String> {
-    let check = status(client, "/api/health/checks/parked-messages").unwrap_or_default();
+fn parked_warnings(client: &Client) -> Vec<String> {
+    let check = fetch_check(client, "/api/health/checks/parked-messages").unwrap_or_default();
     let warning = |queue: &Value| {
         let [name, vhost, count] =
             ["name", "vhost", "messages_parked"].map(|field| output::cell(&queue[field]));
@@ -108,7 +108,7 @@ fn parked(client: &Client) -> Vec<String> {
 }
 
 /// One node, by its own word, or with the problem that kept it from answering.
-fn of_node(client: &Client, cluster: &Value, member: &Value, spent: Duration) -> Value {
+fn member_health(client: &Client, cluster: &Value, member: &Value, spent: Duration) -> Value {
     let up = member["up"] == true;
     let mut node = json!({
         "name": member["name"], "up": up, "voter": member["voter"], "draining": member["draining"],
@@ -123,14 +123,14 @@ fn of_node(client: &Client, cluster: &Value, member: &Value, spent: Duration) ->
             node[field] = health[field].clone();
         }
         let linked = health["linked"].as_array();
-        put_links(&mut node, cluster, |other| {
+        record_links(&mut node, cluster, |other| {
             linked.is_some_and(|names| names.contains(&other["name"]))
         });
         return node;
     }
     match client
-        .at(cluster, member)
-        .and_then(|client| by_its_word(&client.having_spent(spent), &mut node))
+        .for_member(cluster, member)
+        .and_then(|client| query_node_health(&client.with_remaining_timeout(spent), &mut node))
     {
         Ok(()) => {}
         Err(failure) => node["problem"] = json!(failure.to_string()),
@@ -138,25 +138,25 @@ fn of_node(client: &Client, cluster: &Value, member: &Value, spent: Duration) ->
     node
 }
 
-fn by_its_word(client: &Client, node: &mut Value) -> Result<(), Failure> {
+fn query_node_health(client: &Client, node: &mut Value) -> Result<(), Failure> {
     // Failed storage is told here, as is what else keeps it from serving.
-    let health = status(client, "/api/health")?;
+    let health = fetch_check(client, "/api/health")?;
     node["serves"] = json!(health["status"] == "ok");
     if health["status"] != "ok" {
         node["problem"] = health["reason"].clone();
     }
-    let alarms = status(client, "/api/health/checks/local-alarms")?;
+    let alarms = fetch_check(client, "/api/health/checks/local-alarms")?;
     let alarms = alarms["alarms"].as_array().into_iter().flatten();
     node["alarms"] = alarms.map(|alarm| alarm["resource"].clone()).collect();
-    let critical = status(client, "/api/health/checks/node-is-quorum-critical")?;
+    let critical = fetch_check(client, "/api/health/checks/node-is-quorum-critical")?;
     node["quorum_critical"] = json!(critical["status"] != "ok");
     let seen = client.get("/api/cluster", &[])?;
-    put_links(node, &seen, |other| other["linked"] == true);
+    record_links(node, &seen, |other| other["linked"] == true);
     Ok(())
 }
 
 /// Notes a node's links to the other members that are up.
-fn put_links(node: &mut Value, cluster: &Value, is_linked: impl Fn(&Value) -> bool) {
+fn record_links(node: &mut Value, cluster: &Value, is_linked: impl Fn(&Value) -> bool) {
     let members = cluster["members"].as_array().into_iter().flatten();
     let others = members.filter(|other| other["name"] != node["name"] && other["up"] == true);
     let (linked, missing): (Vec<&Value>, Vec<&Value>) = others.partition(|other| is_linked(other));
@@ -165,32 +165,32 @@ fn put_links(node: &mut Value, cluster: &Value, is_linked: impl Fn(&Value) -> bo
 }
 
 /// A check's answer, whether it passed or failed.
-fn status(client: &Client, path: &str) -> Result<Value, Failure> {
-    let answer = client.exchange(&Request::of(Method::Get, path))?;
-    if answer.status == 503 {
-        let body = serde_json::from_str::<Value>(&answer.text).unwrap_or_default();
+fn fetch_check(client: &Client, path: &str) -> Result<Value, Failure> {
+    let response = client.send_raw(&Request::new(Method::Get, path))?;
+    if response.status == 503 {
+        let body = serde_json::from_str::<Value>(&response.text).unwrap_or_default();
         if body["status"].is_string() {
             return Ok(body);
         }
     }
-    client.expected(answer)
+    client.parse_response(response)
 }
 
 /// Shards that are worse off than they should be.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Shards {
+struct DegradedShards {
     /// Nobody leads them, or could: a majority of their replicas does not answer. Their numbers.
     without_leader: Vec<u64>,
     /// They are on one node only.
-    with_one_copy: usize,
+    single_replica: usize,
 }
 
-impl Shards {
+impl DegradedShards {
     /// By an answer of `/api/ring`.
-    fn of(ring: &Value) -> Self {
+    fn from_ring(ring: &Value) -> Self {
         let rows = |key: &str| ring[key].as_array().into_iter().flatten();
         let is_up = |name: &Value| rows("members").any(|m| m["name"] == *name && m["up"] == true);
-        let mut found = Self::default();
+        let mut degraded = Self::default();
         for placement in rows("placements") {
             let Some(replicas) = placement["replicas"].as_array() else {
                 continue;
@@ -199,16 +199,20 @@ impl Shards {
             let is_led = is_up(&placement["leader"]) && up * 2 > replicas.len();
             if !is_led {
                 let number = placement["shard"].as_u64();
-                found.without_leader.push(number.unwrap_or_default());
+                degraded.without_leader.push(number.unwrap_or_default());
             }
-            found.with_one_copy += usize::from(replicas.len() == 1);
+            degraded.single_replica += usize::from(replicas.len() == 1);
         }
-        found
+        degraded
     }
 }
 
 /// The reasons why the cluster is unwell, the worst first, and the warnings.
-fn judge(cluster: &Value, shards: &Shards, nodes: &[Value]) -> (Vec<String>, Vec<String>) {
+fn evaluate_health(
+    cluster: &Value,
+    shards: &DegradedShards,
+    nodes: &[Value],
+) -> (Vec<String>, Vec<String>) {
     let (mut reasons, mut warnings) = (Vec::new(), Vec::new());
     match shards.without_leader[..] {
         [] => {}
@@ -245,7 +249,7 @@ fn judge(cluster: &Value, shards: &Shards, nodes: &[Value]) -> (Vec<String>, Vec
     }
     let drained = nodes.iter().filter(|node| node["draining"] == true);
     let drained: Vec<String> = drained.map(|node| output::cell(&node["name"])).collect();
-    if shards.with_one_copy > 0 && !drained.is_empty() {
+    if shards.single_replica > 0 && !drained.is_empty() {
         let are = if drained.len() == 1 { "is" } else { "are" };
         warnings.push(format!(
             "durable queues have one copy only, since {} {are} drained",
@@ -258,14 +262,14 @@ fn judge(cluster: &Value, shards: &Shards, nodes: &[Value]) -> (Vec<String>, Vec
         .map(|node| output::cell(&node["name"]))
         .collect();
     if !critical.is_empty() {
-        let what = format!(
+        let message = format!(
             "without {} the cluster or some of its queues would have no majority",
             critical.join(" or ")
         );
         if nodes.iter().any(|n| n["voter"] == true && n["up"] != true) {
-            reasons.push(what);
+            reasons.push(message);
         } else {
-            warnings.push(what);
+            warnings.push(message);
         }
     }
     (reasons, warnings)
@@ -281,25 +285,25 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_well_if_all_its_nodes_are() {
+    fn quorum_critical_is_unhealthy_only_after_node_loss() {
         let led = json!({"leader": "a"});
         let mut nodes = [node("a"), node("b")];
-        let shards = Shards::default();
-        assert_eq!(judge(&led, &shards, &nodes), (vec![], vec![]));
+        let shards = DegradedShards::default();
+        assert_eq!(evaluate_health(&led, &shards, &nodes), (vec![], vec![]));
         // Two nodes never can lose one: that is no news.
         nodes[0]["quorum_critical"] = json!(true);
-        let (reasons, warnings) = judge(&led, &shards, &nodes);
+        let (reasons, warnings) = evaluate_health(&led, &shards, &nodes);
         assert_eq!((reasons.len(), warnings.len()), (0, 1));
         nodes[1]["up"] = json!(false);
         nodes[1]["problem"] = json!("it is down");
-        let (reasons, _) = judge(&led, &shards, &nodes);
+        let (reasons, _) = evaluate_health(&led, &shards, &nodes);
         assert_eq!(reasons.len(), 2, "{reasons:?}");
     }
 
     #[test]
-    fn everything_that_is_wrong_is_a_reason() {
+    fn each_node_problem_is_reported() {
         let led = json!({"leader": "a"});
-        for (field, value, said) in [
+        for (field, value, message) in [
             (
                 "problem",
                 json!("storage has failed"),
@@ -315,17 +319,20 @@ mod tests {
         ] {
             let mut bad = node("a");
             bad[field] = value;
-            assert_eq!(judge(&led, &Shards::default(), &[bad]).0, [said]);
+            assert_eq!(
+                evaluate_health(&led, &DegradedShards::default(), &[bad]).0,
+                [message]
+            );
         }
         let none = json!({"leader": null});
-        let (reasons, _) = judge(&none, &Shards::default(), &[node("a")]);
+        let (reasons, _) = evaluate_health(&none, &DegradedShards::default(), &[node("a")]);
         assert!(reasons[0].contains("no leader"), "{reasons:?}");
     }
 
     #[test]
-    fn queues_that_are_not_available_come_first() {
+    fn leaderless_shards_are_reported_first() {
         let placed = |shard: u64, leader: Value, replicas: Value| json!({"shard": shard, "leader": leader, "replicas": replicas});
-        let shards = Shards::of(&json!({
+        let shards = DegradedShards::from_ring(&json!({
             "members": [{"name": "a", "up": true}, {"name": "b", "up": true}, {"name": "c", "up": false}],
             "placements": [
                 placed(0, json!("a"), json!(["a", "b", "c"])),
@@ -336,20 +343,23 @@ mod tests {
                 placed(5, json!(null), json!(null)),
             ],
         }));
-        let expected = Shards {
+        let expected = DegradedShards {
             without_leader: vec![1, 2, 3],
-            with_one_copy: 1,
+            single_replica: 1,
         };
         assert_eq!(shards, expected);
         let mut drained = node("b");
         drained["draining"] = json!(true);
-        let (reasons, warnings) = judge(&json!({"leader": null}), &shards, &[node("a"), drained]);
+        let (reasons, warnings) =
+            evaluate_health(&json!({"leader": null}), &shards, &[node("a"), drained]);
         assert!(
             reasons[0].starts_with("3 shards have no leader: their queues"),
             "{reasons:?}"
         );
         assert!(
-            warnings.iter().any(|said| said.contains("one copy only")),
+            warnings
+                .iter()
+                .any(|message| message.contains("one copy only")),
             "{warnings:?}"
         );
     }

@@ -41,17 +41,17 @@ pub struct Join {
 
 /// Checks that the node can join, and writes its configuration.
 pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
-    let answer = context.client.get("/api/cluster", &[])?;
-    let members = cluster::members(&answer)?;
-    let replaces = check(options, members)?;
-    if answer.get("leader").is_none_or(Value::is_null) {
+    let response = context.client.get("/api/cluster", &[])?;
+    let members = cluster::members(&response)?;
+    let replaces = validate_join(options, members)?;
+    if response.get("leader").is_none_or(Value::is_null) {
         return Err(Failure::Unavailable(
             "the cluster has no leader now, and takes no node before it has one; see `warrenctl cluster status`".to_owned(),
         ));
     }
     let name = context.client.get("/api/cluster-name", &[])?;
     let ring = context.client.get("/api/ring", &[])?;
-    let text = configuration(options, members, &name["name"], &ring["shards"]);
+    let text = render_config(options, members, &name["name"], &ring["shards"]);
     match &options.out {
         None => output::write(&text)?,
         Some(file) => {
@@ -69,24 +69,24 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
     let file = file.unwrap_or_else(|| "FILE".to_owned());
     let node = &options.node;
     if replaces {
-        context.done(&format!(
+        context.print_status(&format!(
             "'{node}' is down: the new node replaces it, and needs an empty data folder"
         ));
     }
-    if let Some(ca) = foreign_ca(options, &answer["authorities"]) {
-        let asked = answer["node"].as_str().unwrap_or_default();
-        context.done(&format!(
-            "{} is ANOTHER CA than that of '{asked}', and the two nodes would refuse each other: it has to be that node's (tls.ca in its configuration), which also signs the certificate of '{node}'",
+    if let Some(ca) = untrusted_ca(options, &response["authorities"]) {
+        let queried_node = response["node"].as_str().unwrap_or_default();
+        context.print_status(&format!(
+            "{} is ANOTHER CA than that of '{queried_node}', and the two nodes would refuse each other: it has to be that node's (tls.ca in its configuration), which also signs the certificate of '{node}'",
             ca.display()
         ));
     }
     let nodes = members.len() + usize::from(!replaces);
-    context.done(&steps(options, &file, nodes));
+    context.print_status(&next_steps(options, &file, nodes));
     Ok(())
 }
 
 /// The remaining steps, one a line. `nodes`: how many there are then.
-fn steps(options: &Join, file: &str, nodes: usize) -> String {
+fn next_steps(options: &Join, file: &str, nodes: usize) -> String {
     let (node, certificates) = (&options.node, options.certificates.display());
     format!(
         "to be done:\n\
@@ -99,19 +99,19 @@ fn steps(options: &Join, file: &str, nodes: usize) -> String {
 
 /// The CA that lies where the new node will look for it, if the node that was asked does not trust
 /// it. `trusted`: fingerprints; earlier releases do not tell them.
-fn foreign_ca(options: &Join, trusted: &Value) -> Option<PathBuf> {
+fn untrusted_ca(options: &Join, trusted: &Value) -> Option<PathBuf> {
     let trusted = trusted.as_array()?;
-    let beside = options.out.as_deref().and_then(Path::parent);
+    let config_dir = options.out.as_deref().and_then(Path::parent);
     let file = options.certificates.join("ca.pem");
-    let file = beside.map_or(file.clone(), |beside| beside.join(file));
+    let file = config_dir.map_or(file.clone(), |config_dir| config_dir.join(file));
     // One that is not there is still to come, and one that cannot be read is told of by the node.
-    let own = CertificateDer::pem_file_iter(&file).ok()?;
-    let own: Vec<_> = own.collect::<Result<_, _>>().ok()?;
+    let certificates = CertificateDer::pem_file_iter(&file).ok()?;
+    let certificates: Vec<_> = certificates.collect::<Result<_, _>>().ok()?;
     let is_trusted = |certificate| {
-        let own = fingerprint(certificate);
-        trusted.iter().any(|theirs| *theirs == own)
+        let digest = fingerprint(certificate);
+        trusted.iter().any(|theirs| *theirs == digest)
     };
-    (!own.is_empty() && !own.iter().any(is_trusted)).then_some(file)
+    (!certificates.is_empty() && !certificates.iter().any(is_trusted)).then_some(file)
 }
 
 fn fingerprint(certificate: &CertificateDer<'_>) -> String {
@@ -120,11 +120,11 @@ fn fingerprint(certificate: &CertificateDer<'_>) -> String {
 }
 
 /// Whether it replaces a node that is down; an error if it cannot join.
-fn check(options: &Join, members: &[Value]) -> Result<bool, Failure> {
+fn validate_join(options: &Join, members: &[Value]) -> Result<bool, Failure> {
     let Join { node, address, .. } = options;
     let text = |member: &Value, key: &str| member[key].as_str().unwrap_or_default().to_owned();
-    let same = members.iter().find(|member| text(member, "name") == *node);
-    if same.is_some_and(|member| member["up"] == true) {
+    let existing = members.iter().find(|member| text(member, "name") == *node);
+    if existing.is_some_and(|member| member["up"] == true) {
         return Err(Failure::Data(format!(
             "node '{node}' is up in this cluster already; choose another name"
         )));
@@ -138,10 +138,10 @@ fn check(options: &Join, members: &[Value]) -> Result<bool, Failure> {
             text(other, "name")
         )));
     }
-    Ok(same.is_some())
+    Ok(existing.is_some())
 }
 
-fn configuration(options: &Join, members: &[Value], cluster: &Value, shards: &Value) -> String {
+fn render_config(options: &Join, members: &[Value], cluster: &Value, shards: &Value) -> String {
     let quoted = |text: &str| toml::Value::String(text.to_owned()).to_string();
     let path = |path: &std::path::Path| quoted(&path.to_string_lossy());
     let Join {
@@ -158,11 +158,13 @@ fn configuration(options: &Join, members: &[Value], cluster: &Value, shards: &Va
             quoted(address)
         )
     };
-    let known = members.iter().filter_map(|member| {
+    let running_peers = members.iter().filter_map(|member| {
         let (name, address) = (member["name"].as_str()?, member["address"].as_str()?);
         (name != node && member["up"] == true).then(|| peer(name, address))
     });
-    let peers: String = known.chain([peer(node, &address.to_string())]).collect();
+    let peers: String = running_peers
+        .chain([peer(node, &address.to_string())])
+        .collect();
     let file = |name: &str| path(&options.certificates.join(name));
     format!(
         "# Node {node}, which joins the cluster that these peers are.\n\n\
@@ -207,43 +209,46 @@ mod tests {
     }
 
     #[test]
-    fn names_and_addresses_in_use_are_refused() {
-        assert_eq!(check(&options("node4", 7674), &members()), Ok(false));
-        assert_eq!(check(&options("node2", 7672), &members()), Ok(true));
+    fn name_or_address_in_use_is_rejected() {
+        assert_eq!(
+            validate_join(&options("node4", 7674), &members()),
+            Ok(false)
+        );
+        assert_eq!(validate_join(&options("node2", 7672), &members()), Ok(true));
         for (node, port) in [("node1", 7674), ("node4", 7671)] {
-            let failure = check(&options(node, port), &members()).unwrap_err();
+            let failure = validate_join(&options(node, port), &members()).unwrap_err();
             assert_eq!(failure.exit_code(), 65, "{failure}");
         }
     }
 
     #[test]
-    fn a_foreign_ca_is_found_beside_the_configuration() {
-        let folder = tempfile::tempdir().unwrap();
+    fn untrusted_ca_next_to_config_is_detected() {
+        let dir = tempfile::tempdir().unwrap();
         let options = Join {
-            out: Some(folder.path().join("node4.toml")),
+            out: Some(dir.path().join("node4.toml")),
             ..options("node4", 7674)
         };
         assert_eq!(
-            foreign_ca(&options, &json!(["00"])),
+            untrusted_ca(&options, &json!(["00"])),
             None,
             "there is none yet"
         );
-        let certificates = folder.path().join("certs");
+        let certificates = dir.path().join("certs");
         warren_certificates::ensure(&certificates, &["node4".to_owned()], &[]).unwrap();
         let ca = certificates.join("ca.pem");
-        assert_eq!(foreign_ca(&options, &json!(["00"])), Some(ca.clone()));
+        assert_eq!(untrusted_ca(&options, &json!(["00"])), Some(ca.clone()));
         assert_eq!(
-            foreign_ca(&options, &json!(null)),
+            untrusted_ca(&options, &json!(null)),
             None,
             "an earlier release"
         );
         let own = fingerprint(&CertificateDer::from_pem_file(&ca).unwrap());
-        assert_eq!(foreign_ca(&options, &json!(["00", own])), None);
+        assert_eq!(untrusted_ca(&options, &json!(["00", own])), None);
     }
 
     #[test]
-    fn each_step_has_a_line_and_says_where_the_ca_is() {
-        let steps = steps(&options("node4", 7674), "node4.toml", 3);
+    fn next_steps_explain_where_ca_is() {
+        let steps = next_steps(&options("node4", 7674), "node4.toml", 3);
         let lines: Vec<&str> = steps.lines().collect();
         assert_eq!(lines.len(), 5, "{steps}");
         assert!(
@@ -254,8 +259,8 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_is_toml_and_names_who_is_up() {
-        let text = configuration(&options("node4", 7674), &members(), &json!("c"), &json!(12));
+    fn config_is_valid_toml_and_lists_running_peers() {
+        let text = render_config(&options("node4", 7674), &members(), &json!("c"), &json!(12));
         let file: toml::Table = text.parse().unwrap();
         assert_eq!(file["node"]["data_dir"].as_str(), Some("data \"4\""));
         assert_eq!(file["cluster"]["shards"].as_integer(), Some(12));

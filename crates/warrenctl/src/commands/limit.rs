@@ -44,7 +44,7 @@ pub enum Limit {
 /// Whose limits.
 #[derive(Debug, Clone, clap::Args)]
 #[group(required = true, multiple = false)]
-pub struct Of {
+pub struct LimitTarget {
     /// Of this virtual host.
     #[arg(long)]
     vhost: Option<String>,
@@ -78,7 +78,7 @@ pub struct Set {
     #[arg(allow_hyphen_values = true)]
     value: i64,
     #[command(flatten)]
-    of: Of,
+    of: LimitTarget,
 }
 
 /// A limit to be taken away.
@@ -88,19 +88,19 @@ pub struct Clear {
     #[arg(value_enum)]
     limit: Limit,
     #[command(flatten)]
-    of: Of,
+    of: LimitTarget,
 }
 
 /// Whether limits are a virtual host's or a user's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum LimitScope {
     /// Of a virtual host.
     Vhost,
     /// Of a user.
     User,
 }
 
-impl Kind {
+impl LimitScope {
     fn path(self) -> &'static str {
         match self {
             Self::Vhost => "/api/vhost-limits",
@@ -123,11 +123,11 @@ impl Kind {
     }
 }
 
-impl Of {
-    fn kind_and_name(&self) -> (Kind, &str) {
+impl LimitTarget {
+    fn kind_and_name(&self) -> (LimitScope, &str) {
         match (&self.vhost, &self.of_user) {
-            (Some(vhost), _) => (Kind::Vhost, vhost),
-            (None, user) => (Kind::User, user.as_deref().unwrap_or_default()),
+            (Some(vhost), _) => (LimitScope::Vhost, vhost),
+            (None, user) => (LimitScope::User, user.as_deref().unwrap_or_default()),
         }
     }
 }
@@ -148,9 +148,9 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             of_user,
         }) => {
             let kind = if *users || of_user.is_some() {
-                Kind::User
+                LimitScope::User
             } else {
-                Kind::Vhost
+                LimitScope::Vhost
             };
             list(context, kind, vhost.as_deref().or(of_user.as_deref()))
         }
@@ -161,52 +161,57 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Clear(Clear { limit, of }) => {
             let (kind, name) = of.kind_and_name();
             let limit = limit.name();
-            context.ask_if_meant(&format!("Take {limit} of {} '{name}' away", kind.noun()))?;
+            context.confirm(&format!("Take {limit} of {} '{name}' away", kind.noun()))?;
             clear(context, kind, name, &limit)
         }
     }
 }
 
 /// Lists limits, of all or of one.
-pub fn list(context: &Context, kind: Kind, of: Option<&str>) -> Result<(), Failure> {
-    let path = match of {
+pub fn list(context: &Context, kind: LimitScope, target: Option<&str>) -> Result<(), Failure> {
+    let path = match target {
         Some(name) => format!("{}/{}", kind.path(), segment(name)),
         None => kind.path().to_owned(),
     };
-    let answer = context.client.get(&path, &[])?;
-    context.list(&answer, &path, &kind.columns())
+    let response = context.client.get(&path, &[])?;
+    context.print_list(&response, &path, &kind.columns())
 }
 
-fn path(kind: Kind, name: &str, limit: &str) -> String {
+fn path(kind: LimitScope, name: &str, limit: &str) -> String {
     format!("{}/{}/{}", kind.path(), segment(name), segment(limit))
 }
 
 fn put(
     context: &Context,
-    kind: Kind,
+    kind: LimitScope,
     name: &str,
     limit: &str,
     value: &Value,
 ) -> Result<(), Failure> {
     let done = format!("{limit} of {} '{name}' is {value}", kind.noun());
     let body = json!({"value": value});
-    context.change(Method::Put, &path(kind, name, limit), Some(&body), &done)
+    context.send_change(Method::Put, &path(kind, name, limit), Some(&body), &done)
 }
 
 /// Takes a limit away without asking.
-fn clear(context: &Context, kind: Kind, name: &str, limit: &str) -> Result<(), Failure> {
-    let what = format!("{limit} of {} '{name}'", kind.noun());
-    context.take_away(&path(kind, name, limit), &what)
+fn clear(context: &Context, kind: LimitScope, name: &str, limit: &str) -> Result<(), Failure> {
+    let description = format!("{limit} of {} '{name}'", kind.noun());
+    context.delete_resource(&path(kind, name, limit), &description)
 }
 
 /// Sets the limits that an object names. Of a virtual host, the others are taken away, as rabbitmqctl does.
-pub fn set_all(context: &Context, kind: Kind, name: &str, limits: &Value) -> Result<(), Failure> {
+pub fn set_all(
+    context: &Context,
+    kind: LimitScope,
+    name: &str,
+    limits: &Value,
+) -> Result<(), Failure> {
     let Some(limits) = limits.as_object() else {
         let text = "give limits as an object in JSON, for example '{\"max-connections\": 100}'";
         return Err(Failure::Usage(text.to_owned()));
     };
-    if kind == Kind::Vhost {
-        clear_but(context, name, limits)?;
+    if kind == LimitScope::Vhost {
+        clear_vhost_limits_except(context, name, limits)?;
     }
     for (limit, value) in limits {
         put(context, kind, name, limit, value)?;
@@ -217,32 +222,41 @@ pub fn set_all(context: &Context, kind: Kind, name: &str, limits: &Value) -> Res
 /// Takes all limits of a virtual host or a user away, or one of them.
 pub fn clear_all(
     context: &Context,
-    kind: Kind,
+    kind: LimitScope,
     name: &str,
     only: Option<&str>,
 ) -> Result<(), Failure> {
     match (only, kind) {
         (Some(limit), _) => clear(context, kind, name, limit),
-        (None, Kind::Vhost) => clear_but(context, name, &Map::new()),
-        (None, Kind::User) => {
+        (None, LimitScope::Vhost) => clear_vhost_limits_except(context, name, &Map::new()),
+        (None, LimitScope::User) => {
             let limits = [Limit::Connections, Limit::Channels].map(Limit::name);
             clear_each(context, kind, name, &limits)
         }
     }
 }
 
-fn clear_but(context: &Context, vhost: &str, kept: &Map<String, Value>) -> Result<(), Failure> {
+fn clear_vhost_limits_except(
+    context: &Context,
+    vhost: &str,
+    kept: &Map<String, Value>,
+) -> Result<(), Failure> {
     let mut limits = [Limit::Connections, Limit::Queues]
         .map(Limit::name)
         .to_vec();
     limits.retain(|limit| !kept.contains_key(limit));
-    clear_each(context, Kind::Vhost, vhost, &limits)
+    clear_each(context, LimitScope::Vhost, vhost, &limits)
 }
 
 /// Takes limits away that may not be there, and says it of those that were.
-fn clear_each(context: &Context, kind: Kind, name: &str, limits: &[String]) -> Result<(), Failure> {
-    let of_it = format!("{}/{}", kind.path(), segment(name));
-    let before = context.client.get(&of_it, &[])?;
+fn clear_each(
+    context: &Context,
+    kind: LimitScope,
+    name: &str,
+    limits: &[String],
+) -> Result<(), Failure> {
+    let target_path = format!("{}/{}", kind.path(), segment(name));
+    let before = context.client.get(&target_path, &[])?;
     for limit in limits {
         if before[0]["value"].get(limit).is_some() {
             clear(context, kind, name, limit)?;

@@ -26,13 +26,13 @@ pub fn list(
         Some(vhost) => format!("/api/{kind}/{}", segment(vhost)),
         None => format!("/api/{kind}"),
     };
-    let answer = context.client.get(&path, &[])?;
-    context.list(&answer, &path, columns)
+    let response = context.client.get(&path, &[])?;
+    context.print_list(&response, &path, columns)
 }
 
 /// The options of a command about one thing in a virtual host.
 #[derive(Debug, clap::Args)]
-pub struct InVhost {
+pub struct VhostResource {
     /// Its name.
     pub name: String,
     /// Its virtual host.
@@ -40,7 +40,7 @@ pub struct InVhost {
     pub vhost: String,
 }
 
-impl InVhost {
+impl VhostResource {
     /// `/api/{kind}/{vhost}/{name}`
     pub fn path(&self, kind: &str) -> String {
         format!(
@@ -52,10 +52,21 @@ impl InVhost {
 }
 
 /// Refuses a column that no row has and that is not one of a list's own: a list may be empty, and some fields are there only now and then.
-pub fn known_column(column: &str, rows: &[Value], own: &[&str]) -> Result<(), Failure> {
+pub fn validate_column(
+    column: &str,
+    rows: &[Value],
+    static_columns: &[&str],
+) -> Result<(), Failure> {
     let first = column.split('.').next().unwrap_or(column);
-    let known = |name: &str| own.contains(&name) || rows.iter().any(|row| row.get(name).is_some());
-    if known(column) || known(first) || own.iter().any(|own| own.split('.').next() == Some(first)) {
+    let exists = |name: &str| {
+        static_columns.contains(&name) || rows.iter().any(|row| row.get(name).is_some())
+    };
+    if exists(column)
+        || exists(first)
+        || static_columns
+            .iter()
+            .any(|candidate| candidate.split('.').next() == Some(first))
+    {
         return Ok(());
     }
     let fields = rows
@@ -63,7 +74,7 @@ pub fn known_column(column: &str, rows: &[Value], own: &[&str]) -> Result<(), Fa
         .take(1)
         .filter_map(Value::as_object)
         .flat_map(|row| row.keys());
-    let mut all: Vec<&str> = own
+    let mut all: Vec<&str> = static_columns
         .iter()
         .copied()
         .chain(fields.map(String::as_str))

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output;
 
 /// How often a log that is followed is asked for.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The verbs for logs.
 #[derive(Debug, Subcommand)]
@@ -41,39 +41,39 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     let Verb::Tail(options) = verb;
     let client = match &options.node {
         None => None,
-        Some(name) => Some(cluster::client_of(context, name)?),
+        Some(name) => Some(cluster::client_for_node(context, name)?),
     };
     let client = client.as_ref().unwrap_or(&context.client);
     let limit = options.lines.to_string();
-    let mut next = print(context, client, &[("limit", &limit)])?;
+    let mut next = print_lines(context, client, &[("limit", &limit)])?;
     if !options.follow {
         return Ok(());
     }
     loop {
-        if output::nobody_reads() {
+        if output::stdout_closed() {
             return Ok(());
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         // A node that starts anew counts its lines anew.
-        match print(
+        match print_lines(
             context,
             client,
             &[("since", &next.to_string()), ("limit", "1000")],
         ) {
             Ok(number) => next = number,
-            Err(Failure::Unavailable(why)) => eprintln!("warrenctl: {why}"),
+            Err(Failure::Unavailable(reason)) => eprintln!("warrenctl: {reason}"),
             Err(other) => return Err(other),
         }
     }
 }
 
 /// Prints lines, and returns the number of the one to go on with.
-fn print(context: &Context, client: &Client, query: &[(&str, &str)]) -> Result<u64, Failure> {
-    let answer = client.get("/api/log", query)?;
-    let lines = listing::rows(answer.get("lines").unwrap_or(&Value::Null), "/api/log")?;
-    let number = |key: &str| answer.get(key).and_then(Value::as_u64).unwrap_or(0);
+fn print_lines(context: &Context, client: &Client, query: &[(&str, &str)]) -> Result<u64, Failure> {
+    let response = client.get("/api/log", query)?;
+    let lines = listing::rows(response.get("lines").unwrap_or(&Value::Null), "/api/log")?;
+    let number = |key: &str| response.get(key).and_then(Value::as_u64).unwrap_or(0);
     if number("lost") > 0 {
-        context.done(&format!(
+        context.print_status(&format!(
             "{} lines came too fast and are lost",
             number("lost")
         ));

@@ -14,8 +14,8 @@ pub struct Options {
 }
 
 /// Writes them.
-pub fn run(Options { folder }: &Options) -> Result<(), Failure> {
-    std::fs::create_dir_all(folder)
-        .and_then(|()| clap_mangen::generate_to(cli::command(), folder))
-        .map_err(|error| Failure::Output(format!("{}: {error}", folder.display())))
+pub fn run(Options { folder: dir }: &Options) -> Result<(), Failure> {
+    std::fs::create_dir_all(dir)
+        .and_then(|()| clap_mangen::generate_to(cli::command(), dir))
+        .map_err(|error| Failure::Output(format!("{}: {error}", dir.display())))
 }

@@ -7,9 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::listing::InVhost;
+use super::listing::VhostResource;
 use super::{Context, arguments, queue, shelf};
-use crate::client::{Method, exchange_segment, segment, word};
+use crate::client::{Method, exchange_segment, segment, shell_quote};
 use crate::failure::Failure;
 
 const COLUMNS: [&str; 7] = [
@@ -46,7 +46,7 @@ pub enum Verb {
     Return(shelf::Return),
     /// Take all messages that are ready out of a queue.
     #[command(after_help = "Example: warrenctl message purge orders --yes")]
-    Purge(InVhost),
+    Purge(VhostResource),
 }
 
 /// A message.
@@ -73,7 +73,7 @@ pub struct Publish {
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]
-    queue: InVhost,
+    queue: VhostResource,
     /// How many at most.
     #[arg(long, default_value_t = 1)]
     count: u32,
@@ -100,14 +100,14 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 body["truncate"] = json!(bytes);
             }
             let path = format!("{}/get", options.queue.path("queues"));
-            let answer = context.client.send(Method::Post, &path, Some(&body))?;
-            context.list(&answer, &path, &COLUMNS)
+            let response = context.client.send(Method::Post, &path, Some(&body))?;
+            context.print_list(&response, &path, &COLUMNS)
         }
         Verb::Peek(options) => shelf::peek(context, options),
         Verb::Move(options) => shelf::move_to(context, options),
-        Verb::Return(options) => shelf::return_home(context, options),
+        Verb::Return(options) => shelf::return_dead_letters(context, options),
         Verb::Purge(queue) => {
-            context.ask_if_meant(&format!(
+            context.confirm(&format!(
                 "Take all messages out of queue '{}' in vhost '{}'",
                 queue.name, queue.vhost
             ))?;
@@ -140,15 +140,15 @@ fn publish(context: &Context, message: &Publish) -> Result<(), Failure> {
         segment(&message.vhost),
         exchange_segment(&message.exchange)
     );
-    let answer = context.client.send(Method::Post, &path, Some(&body))?;
-    if answer["routed"] == true {
-        context.done("published and routed");
+    let response = context.client.send(Method::Post, &path, Some(&body))?;
+    if response["routed"] == true {
+        context.print_status("published and routed");
         return Ok(());
     }
     Err(Failure::Data(format!(
         "published, but no queue took it; `warrenctl routing explain {} {} --vhost {}` says why",
-        word(&message.exchange),
-        word(&message.key),
-        word(&message.vhost)
+        shell_quote(&message.exchange),
+        shell_quote(&message.key),
+        shell_quote(&message.vhost)
     )))
 }

@@ -62,13 +62,18 @@ pub struct Context {
 
 impl Context {
     /// Prints a list, with these columns unless the command line names others.
-    pub fn list(&self, answer: &Value, path: &str, columns: &[&str]) -> Result<(), Failure> {
-        let mut rows = listing::rows(answer, path)?.to_vec();
-        let mut own = alias::fields(path);
-        own.extend(columns);
-        let sort = self.sort.iter().map(|by| output::sorted_by(by));
+    pub fn print_list(
+        &self,
+        response: &Value,
+        path: &str,
+        columns: &[&str],
+    ) -> Result<(), Failure> {
+        let mut rows = listing::rows(response, path)?.to_vec();
+        let mut static_columns = alias::api_fields(path);
+        static_columns.extend(columns);
+        let sort = self.sort.iter().map(|by| output::sort_column(by));
         for column in self.columns.iter().map(String::as_str).chain(sort) {
-            listing::known_column(column, &rows, &own)?;
+            listing::validate_column(column, &rows, &static_columns)?;
         }
         if let Some(sort) = &self.sort {
             output::sort(&mut rows, sort);
@@ -78,7 +83,7 @@ impl Context {
         } else {
             self.columns.iter().map(String::as_str).collect()
         };
-        output::list(
+        output::print_list(
             self.format,
             &rows,
             &chosen,
@@ -88,12 +93,12 @@ impl Context {
     }
 
     /// Prints one object as an outline.
-    pub fn object(&self, answer: &Value) -> Result<(), Failure> {
-        output::print(self.format, answer, || output::outline(answer))
+    pub fn print_object(&self, response: &Value) -> Result<(), Failure> {
+        output::print(self.format, response, || output::format_tree(response))
     }
 
     /// Carries out a change and says that it is done, and what of it has no effect yet.
-    pub fn change(
+    pub fn send_change(
         &self,
         method: Method,
         path: &str,
@@ -102,47 +107,53 @@ impl Context {
     ) -> Result<(), Failure> {
         let request = Request {
             body,
-            ..Request::of(method, path)
+            ..Request::new(method, path)
         };
-        self.carry_out(&request, done)
+        self.send_change_request(&request, done)
     }
 
     /// The same for a change with more to it.
-    pub fn carry_out(&self, request: &Request<'_>, done: &str) -> Result<(), Failure> {
-        let answer = self.client.exchange(request)?;
-        let without_effect = answer.without_effect.clone();
-        self.client.expected(answer)?;
-        self.done(done);
+    pub fn send_change_request(&self, request: &Request<'_>, done: &str) -> Result<(), Failure> {
+        let response = self.client.send_raw(request)?;
+        let without_effect = response.without_effect.clone();
+        self.client.parse_response(response)?;
+        self.print_status(done);
         if let Some(names) = without_effect {
-            self.done(&format!("without effect here: {names}"));
+            self.print_status(&format!("without effect here: {names}"));
         }
         Ok(())
     }
 
     /// Takes something away, without asking.
-    pub fn take_away(&self, path: &str, what: &str) -> Result<(), Failure> {
-        self.change(Method::Delete, path, None, &format!("{what} is gone"))
+    pub fn delete_resource(&self, path: &str, description: &str) -> Result<(), Failure> {
+        self.send_change(
+            Method::Delete,
+            path,
+            None,
+            &format!("{description} is gone"),
+        )
     }
 
     /// Says what was done, apart from the answer itself.
-    pub fn done(&self, what: &str) {
+    pub fn print_status(&self, message: &str) {
         if !self.quiet {
             // Nobody may be reading any more, which is no reason to fail.
-            let _ = writeln!(std::io::stderr().lock(), "{what}");
+            let _ = writeln!(std::io::stderr().lock(), "{message}");
         }
     }
 
     /// Does what may take long, and says so while it does.
-    pub fn slowly<T>(&self, what: &str, work: impl FnOnce() -> T) -> T {
+    pub fn with_progress<T>(&self, label: &str, work: impl FnOnce() -> T) -> T {
         if self.quiet {
             return work();
         }
         let (working, ended) = mpsc::channel::<()>();
         std::thread::scope(|scope| {
             scope.spawn(move || {
-                let begun = Instant::now();
-                while ended.recv_timeout(STILL) == Err(mpsc::RecvTimeoutError::Timeout) {
-                    let line = format!("{what}: {} s so far", begun.elapsed().as_secs());
+                let started = Instant::now();
+                while ended.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout)
+                {
+                    let line = format!("{label}: {} s so far", started.elapsed().as_secs());
                     let _ = writeln!(std::io::stderr().lock(), "{line}");
                 }
             });
@@ -153,16 +164,16 @@ impl Context {
     }
 
     /// Asks whether something that cannot be undone is meant.
-    pub fn ask_if_meant(&self, what: &str) -> Result<(), Failure> {
+    pub fn confirm(&self, prompt: &str) -> Result<(), Failure> {
         if self.yes {
             return Ok(());
         }
         let mut err = std::io::stderr().lock();
-        let asked = write!(err, "{what}? [y/N] ").and_then(|()| err.flush());
+        let prompted = write!(err, "{prompt}? [y/N] ").and_then(|()| err.flush());
         let mut line = String::new();
         // Where nobody can be asked or nobody answers, nothing is done.
-        let answered = asked.and_then(|()| std::io::stdin().lock().read_line(&mut line));
-        if answered.is_ok() && matches!(line.trim(), "y" | "Y" | "yes") {
+        let read_result = prompted.and_then(|()| std::io::stdin().lock().read_line(&mut line));
+        if read_result.is_ok() && matches!(line.trim(), "y" | "Y" | "yes") {
             return Ok(());
         }
         Err(Failure::Usage(
@@ -172,10 +183,10 @@ impl Context {
 }
 
 /// How often it is said that something still goes on.
-const STILL: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Verbs that only look, and can be watched.
-const LOOKS: [&str; 10] = [
+const READ_ONLY_VERBS: [&str; 10] = [
     "list",
     "show",
     "status",
@@ -190,28 +201,28 @@ const LOOKS: [&str; 10] = [
 
 /// Runs the command that the command line names, again and again if it is to be watched. `verb`: its last word.
 pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
-    let Some(pause) = arguments.watch else {
-        return once(arguments);
+    let Some(interval) = arguments.watch else {
+        return run_once(arguments);
     };
-    let looks = LOOKS.contains(&verb)
+    let is_read_only = READ_ONLY_VERBS.contains(&verb)
         || verb.starts_with("list_")
         || verb.ends_with("_status")
         || matches!(verb, "status" | "ping");
-    if !looks {
+    if !is_read_only {
         return Err(Failure::Usage(format!(
             "--watch goes with commands that only look, and `{verb}` does more than that"
         )));
     }
     let on_terminal = std::io::stdout().is_terminal();
-    let mut seen = false;
+    let mut succeeded_once = false;
     loop {
         if on_terminal {
             output::write("\x1b[H\x1b[2J")?;
         }
-        match once(arguments) {
-            Ok(()) => seen = true,
+        match run_once(arguments) {
+            Ok(()) => succeeded_once = true,
             // The watched object may come and go, and a node that starts knows no users yet.
-            Err(failure) if seen && !matches!(failure, Failure::Output(_)) => {
+            Err(failure) if succeeded_once && !matches!(failure, Failure::Output(_)) => {
                 eprintln!("warrenctl: {failure}");
             }
             Err(failure @ (Failure::Unavailable(_) | Failure::Unhealthy(_))) => {
@@ -219,14 +230,14 @@ pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
             }
             Err(failure) => return Err(failure),
         }
-        if output::nobody_reads() {
+        if output::stdout_closed() {
             return Ok(());
         }
-        std::thread::sleep(pause);
+        std::thread::sleep(interval);
     }
 }
 
-fn once(arguments: &Arguments) -> Result<(), Failure> {
+fn run_once(arguments: &Arguments) -> Result<(), Failure> {
     // These ask nobody.
     if let Noun::Password(verb) = &arguments.noun {
         return password::run(verb);
@@ -269,8 +280,8 @@ fn once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::User(verb) => user::run(&context, verb),
         Noun::Permission(verb) => permission::run(&context, verb),
         Noun::TopicPermission(verb) => topic_permission::run(&context, verb),
-        Noun::Policy(verb) => policy::run(&context, policy::Kind::Policy, verb),
-        Noun::OperatorPolicy(verb) => policy::run(&context, policy::Kind::Operator, verb),
+        Noun::Policy(verb) => policy::run(&context, policy::PolicyKind::Policy, verb),
+        Noun::OperatorPolicy(verb) => policy::run(&context, policy::PolicyKind::Operator, verb),
         Noun::Limit(verb) => limit::run(&context, verb),
         Noun::Parameter(verb) => parameter::run(&context, verb),
         Noun::Connection(verb) => connection::run(&context, verb),
@@ -288,16 +299,18 @@ fn once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Manual(options) => manual::run(options),
         Noun::Completions(options) => completions::run(options),
     };
-    result.map_err(|failure| match (failure, whose_password(&arguments.noun)) {
-        (Failure::Login { refused, .. }, Some(hint)) if arguments.lone_password => {
-            Failure::Login { refused, hint }
-        }
-        (failure, _) => failure,
-    })
+    result.map_err(
+        |failure| match (failure, new_password_hint(&arguments.noun)) {
+            (Failure::Login { refused, .. }, Some(hint)) if arguments.lone_password => {
+                Failure::Login { refused, hint }
+            }
+            (failure, _) => failure,
+        },
+    )
 }
 
 /// Of a command that gives a user a password: where that one goes, since --password is easily taken for it.
-fn whose_password(noun: &Noun) -> Option<&'static str> {
+fn new_password_hint(noun: &Noun) -> Option<&'static str> {
     if let Noun::User(user::Verb::Declare(_) | user::Verb::ChangePassword(_)) = noun {
         return Some(
             "--password is the one you log in with; the new user's is --new-password or --password-stdin",

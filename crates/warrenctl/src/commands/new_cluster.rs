@@ -11,9 +11,9 @@ use crate::failure::Failure;
 use crate::output;
 
 /// The CA's folder, beside those of the nodes.
-const CA: &str = "ca";
-const LINKS_PORT: u16 = 7671;
-const PORTS: [u16; 3] = [5672, 15672, LINKS_PORT];
+const CA_DIR: &str = "ca";
+const PEER_PORT: u16 = 7671;
+const PORTS: [u16; 3] = [5672, 15672, PEER_PORT];
 /// A name becomes that of a file, with an ending.
 const NAME_BYTES_MAX: usize = 200;
 
@@ -40,9 +40,9 @@ struct Member {
 
 fn member(text: &str) -> Result<Member, String> {
     let (name, host) = text.split_once('=').unwrap_or((text, text));
-    if !is_host_name(name) || name == CA {
+    if !is_host_name(name) || name == CA_DIR {
         return Err(format!(
-            "'{name}' cannot name a node: write it like a host name, other than '{CA}', as in node1=10.0.0.1"
+            "'{name}' cannot name a node: write it like a host name, other than '{CA_DIR}', as in node1=10.0.0.1"
         ));
     }
     if !is_host_name(host) && host.parse::<IpAddr>().is_err() {
@@ -64,12 +64,12 @@ fn is_host_name(text: &str) -> bool {
 impl Member {
     fn address(&self) -> String {
         match self.host.parse() {
-            Ok(ip) => SocketAddr::new(ip, LINKS_PORT).to_string(),
-            Err(_) => format!("{}:{LINKS_PORT}", self.host),
+            Ok(ip) => SocketAddr::new(ip, PEER_PORT).to_string(),
+            Err(_) => format!("{}:{PEER_PORT}", self.host),
         }
     }
 
-    fn listens_on(&self) -> IpAddr {
+    fn listen_ip(&self) -> IpAddr {
         match self.host.parse::<IpAddr>() {
             // Several nodes can share a machine so.
             Ok(ip) if ip.is_loopback() => ip,
@@ -81,43 +81,47 @@ impl Member {
 
 /// Writes the folders, and says how to go on.
 pub fn run(options: &Options, quiet: bool) -> Result<(), Failure> {
-    check(options)?;
-    let ca = options.folder.join(CA);
-    let mut told = String::new();
+    validate_options(options)?;
+    let ca = options.folder.join(CA_DIR);
+    let mut summary = String::new();
     for node in &options.nodes {
         let (name, host) = ([node.name.clone()], [node.host.clone()]);
         warren_certificates::ensure(&ca, &name, &host)
             .map_err(|error| Failure::Output(error.to_string()))?;
-        let folder = options.folder.join(&node.name);
-        write_folder(options, node, &ca, &folder)
-            .map_err(|error| Failure::Output(format!("{}: {error}", folder.display())))?;
-        told += &format!("made {}, for {}\n", folder.display(), node.host);
+        let node_dir = options.folder.join(&node.name);
+        write_node_dir(options, node, &ca, &node_dir)
+            .map_err(|error| Failure::Output(format!("{}: {error}", node_dir.display())))?;
+        summary += &format!("made {}, for {}\n", node_dir.display(), node.host);
     }
     if quiet {
         return Ok(());
     }
     output::write(&format!(
-        "{told}Keep {} to yourself: it signs later nodes. As root on each machine, with its folder:\n  \
+        "{summary}Keep {} to yourself: it signs later nodes. As root on each machine, with its folder:\n  \
          cp -r FOLDER/. /etc/warren/ && chown -R warren /etc/warren/certificates\n  \
          systemctl enable --now warren\n",
         ca.display()
     ))
 }
 
-fn check(Options { nodes, folder, .. }: &Options) -> Result<(), Failure> {
-    for (at, node) in nodes.iter().enumerate() {
-        let same = |other: &&Member| {
+fn validate_options(
+    Options {
+        nodes, folder: dir, ..
+    }: &Options,
+) -> Result<(), Failure> {
+    for (index, node) in nodes.iter().enumerate() {
+        let conflicts = |other: &&Member| {
             other.name.eq_ignore_ascii_case(&node.name)
                 || other.host.eq_ignore_ascii_case(&node.host)
         };
-        if let Some(other) = nodes[..at].iter().find(same) {
+        if let Some(other) = nodes[..index].iter().find(conflicts) {
             return Err(Failure::Usage(format!(
                 "nodes '{}' and '{}' need a name and a host of their own each",
                 other.name, node.name
             )));
         }
     }
-    let is_local = |node: &&Member| node.listens_on().is_loopback();
+    let is_local = |node: &&Member| node.listen_ip().is_loopback();
     let is_remote = |node: &&Member| !is_local(node) && node.host.parse::<IpAddr>().is_ok();
     if let (Some(local), Some(remote)) = (nodes.iter().find(is_local), nodes.iter().find(is_remote))
     {
@@ -126,27 +130,27 @@ fn check(Options { nodes, folder, .. }: &Options) -> Result<(), Failure> {
             remote.name, local.name, local.host
         )));
     }
-    if fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some()) {
+    if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Failure::Data(format!(
             "{} is not empty: name another one in --folder, or add a node with `cluster join`",
-            folder.display()
+            dir.display()
         )));
     }
     Ok(())
 }
 
-fn write_folder(options: &Options, node: &Member, ca: &Path, folder: &Path) -> io::Result<()> {
-    let certificates = folder.join("certificates");
+fn write_node_dir(options: &Options, node: &Member, ca: &Path, node_dir: &Path) -> io::Result<()> {
+    let certificates = node_dir.join("certificates");
     fs::create_dir_all(&certificates)?;
     fs::copy(ca.join("ca.pem"), certificates.join("ca.pem"))?;
     for file in ["pem", "key"].map(|kind| format!("{}.{kind}", node.name)) {
         fs::rename(ca.join(&file), certificates.join(&file))?;
     }
-    fs::write(folder.join("warren.toml"), configuration(options, node))
+    fs::write(node_dir.join("warren.toml"), render_config(options, node))
 }
 
 /// The example with a node's values, so that its comments come along.
-fn configuration(options: &Options, node: &Member) -> String {
+fn render_config(options: &Options, node: &Member) -> String {
     let peer = |peer: &Member| {
         format!(
             "    {{ name = \"{}\", address = \"{}\" }},\n",
@@ -155,10 +159,10 @@ fn configuration(options: &Options, node: &Member) -> String {
         )
     };
     let peers: String = options.nodes.iter().map(peer).collect();
-    let own = |line: &str| {
+    let substitute = |line: &str| {
         let listens = |port: &u16| line == format!("listen = \"127.0.0.1:{port}\"");
         if let Some(port) = PORTS.into_iter().find(listens) {
-            return format!("listen = \"{}\"", SocketAddr::new(node.listens_on(), port));
+            return format!("listen = \"{}\"", SocketAddr::new(node.listen_ip(), port));
         }
         match line {
             r#"name = "warren""# => format!("name = {}", toml::Value::from(options.name.as_str())),
@@ -173,5 +177,8 @@ fn configuration(options: &Options, node: &Member) -> String {
             other => other.to_owned(),
         }
     };
-    EXAMPLE.lines().map(|line| own(line) + "\n").collect()
+    EXAMPLE
+        .lines()
+        .map(|line| substitute(line) + "\n")
+        .collect()
 }

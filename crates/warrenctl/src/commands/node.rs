@@ -27,12 +27,12 @@ pub enum Verb {
     List,
     /// Show a node.
     #[command(after_help = "Example: warrenctl node show node2")]
-    Show(Name),
+    Show(NodeArg),
 }
 
 /// A node.
 #[derive(Debug, clap::Args)]
-pub struct Name {
+pub struct NodeArg {
     /// Its name.
     name: String,
 }
@@ -41,15 +41,15 @@ pub struct Name {
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List => {
-            let mut answer = context.client.get("/api/nodes", &[])?;
-            if let Some(nodes) = answer.as_array_mut() {
+            let mut response = context.client.get("/api/nodes", &[])?;
+            if let Some(nodes) = response.as_array_mut() {
                 output::sort(nodes, "name");
             }
-            context.list(&answer, "/api/nodes", &COLUMNS)
+            context.print_list(&response, "/api/nodes", &COLUMNS)
         }
-        Verb::Show(Name { name }) => {
+        Verb::Show(NodeArg { name }) => {
             let path = format!("/api/nodes/{}", segment(name));
-            context.object(&context.client.get(&path, &[])?)
+            context.print_object(&context.client.get(&path, &[])?)
         }
     }
 }

@@ -15,33 +15,33 @@ pub enum Verb {
     List(List),
     /// Show a parameter.
     #[command(after_help = "Example: warrenctl parameter show owner")]
-    Show(Name),
+    Show(ParameterArgs),
     /// Set a parameter.
     #[command(
         visible_alias = "declare",
         after_help = "Example: warrenctl parameter set owner '{\"team\": \"orders\"}'"
     )]
-    Set(SetOf),
+    Set(ScopedSet),
     /// Take a parameter away.
     #[command(
         visible_alias = "delete",
         after_help = "Example: warrenctl parameter clear move --component shovel --vhost shop --yes"
     )]
-    Clear(Name),
+    Clear(ParameterArgs),
 }
 
 /// A parameter.
 #[derive(Debug, clap::Args)]
-pub struct Name {
+pub struct ParameterArgs {
     /// Its name.
     name: String,
     #[command(flatten)]
-    of: Of,
+    of: ScopeArgs,
 }
 
 /// Whose parameter it is: the cluster's, if no component is named.
 #[derive(Debug, clap::Args)]
-pub struct Of {
+pub struct ScopeArgs {
     /// Of this component in a virtual host, instead of the whole cluster.
     #[arg(long)]
     component: Option<String>,
@@ -63,11 +63,11 @@ pub struct List {
 
 /// A parameter of any kind and its value.
 #[derive(Debug, clap::Args)]
-pub struct SetOf {
+pub struct ScopedSet {
     #[command(flatten)]
     set: Set,
     #[command(flatten)]
-    of: Of,
+    of: ScopeArgs,
 }
 
 /// A parameter and its value.
@@ -91,40 +91,40 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::List(List {
             component: None,
             vhost: None,
-        }) => list(context),
+        }) => list_global(context),
         Verb::List(List { component, vhost }) => {
-            list_of(context, component.as_deref(), vhost.as_deref())
+            list_for_component(context, component.as_deref(), vhost.as_deref())
         }
-        Verb::Show(Name { name, of }) => {
-            context.object(&context.client.get(&of.owner().path(name), &[])?)
+        Verb::Show(ParameterArgs { name, of }) => {
+            context.print_object(&context.client.get(&of.scope().path(name), &[])?)
         }
-        Verb::Set(SetOf { set: options, of }) => set(context, of.owner(), options),
-        Verb::Clear(Name { name, of }) => {
-            context.ask_if_meant(&format!("Take parameter '{name}' away"))?;
-            clear(context, of.owner(), name)
+        Verb::Set(ScopedSet { set: options, of }) => set(context, of.scope(), options),
+        Verb::Clear(ParameterArgs { name, of }) => {
+            context.confirm(&format!("Take parameter '{name}' away"))?;
+            clear(context, of.scope(), name)
         }
     }
 }
 
 /// Whose parameter it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owner<'a> {
+pub enum ParameterScope<'a> {
     /// The cluster's: a global parameter.
     Cluster,
     /// A component's in a virtual host.
     Component(&'a str, &'a str),
 }
 
-impl Of {
-    fn owner(&self) -> Owner<'_> {
+impl ScopeArgs {
+    fn scope(&self) -> ParameterScope<'_> {
         match &self.component {
-            None => Owner::Cluster,
-            Some(component) => Owner::Component(component, &self.vhost),
+            None => ParameterScope::Cluster,
+            Some(component) => ParameterScope::Component(component, &self.vhost),
         }
     }
 }
 
-impl Owner<'_> {
+impl ParameterScope<'_> {
     fn path(self, name: &str) -> String {
         match self {
             Self::Cluster => format!("/api/global-parameters/{}", segment(name)),
@@ -137,7 +137,7 @@ impl Owner<'_> {
         }
     }
 
-    fn called(self, name: &str) -> String {
+    fn describe(self, name: &str) -> String {
         match self {
             Self::Cluster => format!("global parameter '{name}'"),
             Self::Component(component, vhost) => {
@@ -148,25 +148,29 @@ impl Owner<'_> {
 }
 
 /// Sets a parameter.
-pub fn set(context: &Context, of: Owner<'_>, Set { name, value }: &Set) -> Result<(), Failure> {
-    let done = format!("{} is set", of.called(name));
+pub fn set(
+    context: &Context,
+    scope: ParameterScope<'_>,
+    Set { name, value }: &Set,
+) -> Result<(), Failure> {
+    let done = format!("{} is set", scope.describe(name));
     let body = json!({"value": value});
-    context.change(Method::Put, &of.path(name), Some(&body), &done)
+    context.send_change(Method::Put, &scope.path(name), Some(&body), &done)
 }
 
 /// Takes a parameter away without asking.
-pub fn clear(context: &Context, of: Owner<'_>, name: &str) -> Result<(), Failure> {
-    context.take_away(&of.path(name), &of.called(name))
+pub fn clear(context: &Context, scope: ParameterScope<'_>, name: &str) -> Result<(), Failure> {
+    context.delete_resource(&scope.path(name), &scope.describe(name))
 }
 
 /// Lists global parameters.
-pub fn list(context: &Context) -> Result<(), Failure> {
+pub fn list_global(context: &Context) -> Result<(), Failure> {
     let path = "/api/global-parameters";
-    context.list(&context.client.get(path, &[])?, path, &["name", "value"])
+    context.print_list(&context.client.get(path, &[])?, path, &["name", "value"])
 }
 
 /// Lists parameters of virtual hosts: of one component or virtual host, if these are named.
-pub fn list_of(
+pub fn list_for_component(
     context: &Context,
     component: Option<&str>,
     vhost: Option<&str>,
@@ -175,9 +179,9 @@ pub fn list_of(
         None => "/api/parameters".to_owned(),
         Some(component) => format!("/api/parameters/{}", segment(component)),
     };
-    let mut answer = context.client.get(&path, &[])?;
-    if let (Some(vhost), Some(rows)) = (vhost, answer.as_array_mut()) {
+    let mut response = context.client.get(&path, &[])?;
+    if let (Some(vhost), Some(rows)) = (vhost, response.as_array_mut()) {
         rows.retain(|row| row["vhost"] == vhost);
     }
-    context.list(&answer, &path, &["vhost", "component", "name", "value"])
+    context.print_list(&response, &path, &["vhost", "component", "name", "value"])
 }

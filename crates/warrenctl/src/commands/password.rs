@@ -14,7 +14,7 @@ use crate::{output, text};
 
 const SALT_BYTES: usize = 16;
 /// Of RabbitMQ's hashes.
-const SHORT_SALT: usize = 4;
+const RABBITMQ_SALT_BYTES: usize = 4;
 /// The minimum that OWASP recommends, and the server takes for itself.
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
@@ -69,26 +69,26 @@ pub fn run(verb: &Verb) -> Result<(), Failure> {
     std::fs::File::open("/dev/urandom")
         .and_then(|mut random| random.read_exact(&mut salt))
         .map_err(|error| Failure::Input(format!("no salt can be drawn: {error}")))?;
-    let hash = hashed(salt, &password, options.algorithm)?;
+    let hash = hash_password(salt, &password, options.algorithm)?;
     output::write(&format!("{hash}\n"))
 }
 
 /// Refuses an empty password, which is what an unset variable or a blank line gives.
-pub fn not_empty(password: &str) -> Result<&str, Failure> {
+pub fn require_non_empty(password: &str) -> Result<&str, Failure> {
     if password.is_empty() {
-        let why = "the password is empty, and nobody can log in with that; `warrenctl clear_password USER` takes a password away";
-        return Err(Failure::Input(why.to_owned()));
+        let message = "the password is empty, and nobody can log in with that; `warrenctl clear_password USER` takes a password away";
+        return Err(Failure::Input(message.to_owned()));
     }
     Ok(password)
 }
 
 /// A password: asked for at a terminal, where nobody sees it being written, and else the first line of standard input.
 pub fn read() -> Result<String, Failure> {
-    not_empty(&typed_or_piped()?).map(str::to_owned)
+    require_non_empty(&read_from_stdin()?).map(str::to_owned)
 }
 
-fn typed_or_piped() -> Result<String, Failure> {
-    let cannot = |error| {
+fn read_from_stdin() -> Result<String, Failure> {
+    let to_failure = |error| {
         Failure::Input(format!(
             "the password cannot be read from standard input: {error}"
         ))
@@ -96,17 +96,21 @@ fn typed_or_piped() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
         let prompt = rpassword::ConfigBuilder::new().output_writer(std::io::stderr());
         return rpassword::prompt_password_with_config("Password: ", prompt.build())
-            .map_err(cannot);
+            .map_err(to_failure);
     }
-    let line = text::first_line(std::io::stdin().lock()).map_err(cannot)?;
+    let line = text::first_line(std::io::stdin().lock()).map_err(to_failure)?;
     line.ok_or_else(|| Failure::Input("there is no password on standard input".to_owned()))
 }
 
-fn hashed(full: [u8; SALT_BYTES], password: &str, algorithm: Algorithm) -> Result<String, Failure> {
-    let mut bytes = full[..SHORT_SALT].to_vec();
+fn hash_password(
+    full_salt: [u8; SALT_BYTES],
+    password: &str,
+    algorithm: Algorithm,
+) -> Result<String, Failure> {
+    let mut bytes = full_salt[..RABBITMQ_SALT_BYTES].to_vec();
     let salt = bytes.clone();
     match algorithm {
-        Algorithm::Argon2id => return argon2id(full, password),
+        Algorithm::Argon2id => return argon2id(full_salt, password),
         Algorithm::Sha256 => {
             let hash = Sha256::new().chain_update(&salt).chain_update(password);
             bytes.extend_from_slice(&hash.finalize());
@@ -120,12 +124,13 @@ fn hashed(full: [u8; SALT_BYTES], password: &str, algorithm: Algorithm) -> Resul
 }
 
 fn argon2id(salt: [u8; SALT_BYTES], password: &str) -> Result<String, Failure> {
-    let cannot = |why: String| Failure::Input(format!("the password cannot be hashed: {why}"));
-    let params = Params::new(MEMORY_KIB, PASSES, 1, None).map_err(|e| cannot(e.to_string()))?;
-    let salt = SaltString::encode_b64(&salt).map_err(|e| cannot(e.to_string()))?;
+    let to_failure =
+        |cause: String| Failure::Input(format!("the password cannot be hashed: {cause}"));
+    let params = Params::new(MEMORY_KIB, PASSES, 1, None).map_err(|e| to_failure(e.to_string()))?;
+    let salt = SaltString::encode_b64(&salt).map_err(|e| to_failure(e.to_string()))?;
     let hash = Argon2::new(argon2::Algorithm::Argon2id, Version::V0x13, params)
         .hash_password(password.as_bytes(), &salt)
-        .map_err(|e| cannot(e.to_string()))?;
+        .map_err(|e| to_failure(e.to_string()))?;
     Ok(hash.to_string())
 }
 
@@ -134,17 +139,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_rabbitmqs() {
+    fn hashes_match_expected_formats() {
         // The example of RabbitMQ's documentation.
         let mut salt = [0; SALT_BYTES];
         salt[..4].copy_from_slice(&[0x90, 0x8d, 0xc6, 0x0a]);
-        let hashed = |password, algorithm| hashed(salt, password, algorithm).unwrap_or_default();
+        let hashed =
+            |password, algorithm| hash_password(salt, password, algorithm).unwrap_or_default();
         assert_eq!(
             hashed("test12", Algorithm::Sha256),
             "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR"
         );
         assert_eq!(hashed("", Algorithm::Sha512).len(), 92);
-        let own = hashed("x", Algorithm::Argon2id);
-        assert!(own.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{own}");
+        let argon2_hash = hashed("x", Algorithm::Argon2id);
+        assert!(
+            argon2_hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),
+            "{argon2_hash}"
+        );
     }
 }

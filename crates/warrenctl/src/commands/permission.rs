@@ -69,8 +69,8 @@ pub struct Clear {
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(list) => match (&list.vhost, &list.of_user) {
-            (Some(vhost), _) => of_vhost(context, vhost, &COLUMNS),
-            (None, Some(user)) => of_user(context, user, &COLUMNS),
+            (Some(vhost), _) => list_for_vhost(context, vhost, &COLUMNS),
+            (None, Some(user)) => list_for_user(context, user, &COLUMNS),
             (None, None) => print(context, "/api/permissions", &COLUMNS),
         },
         Verb::Set(options) => {
@@ -78,7 +78,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             set(context, &options.name, &options.vhost, patterns)
         }
         Verb::Clear(Clear { name, vhost }) => {
-            context.ask_if_meant(&format!(
+            context.confirm(&format!(
                 "Take all permissions of user '{name}' in vhost '{vhost}' away"
             ))?;
             clear(context, name, vhost)
@@ -91,18 +91,18 @@ fn path(user: &str, vhost: &str) -> String {
 }
 
 fn print(context: &Context, path: &str, columns: &[&str]) -> Result<(), Failure> {
-    let answer = context.client.get(path, &[])?;
-    context.list(&answer, path, columns)
+    let response = context.client.get(path, &[])?;
+    context.print_list(&response, path, columns)
 }
 
 /// Lists the permissions in a virtual host with these columns.
-pub fn of_vhost(context: &Context, vhost: &str, columns: &[&str]) -> Result<(), Failure> {
+pub fn list_for_vhost(context: &Context, vhost: &str, columns: &[&str]) -> Result<(), Failure> {
     let path = format!("/api/vhosts/{}/permissions", segment(vhost));
     print(context, &path, columns)
 }
 
 /// Lists the permissions of a user with these columns.
-pub fn of_user(context: &Context, user: &str, columns: &[&str]) -> Result<(), Failure> {
+pub fn list_for_user(context: &Context, user: &str, columns: &[&str]) -> Result<(), Failure> {
     let path = format!("/api/users/{}/permissions", segment(user));
     print(context, &path, columns)
 }
@@ -116,17 +116,17 @@ pub fn set(
 ) -> Result<(), Failure> {
     let body = json!({"configure": configure, "write": write, "read": read});
     let done = format!("permissions of user '{user}' in vhost '{vhost}' are set");
-    context.change(Method::Put, &path(user, vhost), Some(&body), &done)
+    context.send_change(Method::Put, &path(user, vhost), Some(&body), &done)
 }
 
 /// The same in every virtual host.
-pub fn set_everywhere(
+pub fn set_in_all_vhosts(
     context: &Context,
     user: &str,
     patterns: [&String; 3],
 ) -> Result<(), Failure> {
-    let answer = context.client.get("/api/vhosts", &[])?;
-    let vhosts = super::listing::rows(&answer, "/api/vhosts")?.iter();
+    let response = context.client.get("/api/vhosts", &[])?;
+    let vhosts = super::listing::rows(&response, "/api/vhosts")?.iter();
     let mut names = vhosts.filter_map(|vhost| vhost["name"].as_str());
     names.try_for_each(|vhost| set(context, user, vhost, patterns))
 }
@@ -134,5 +134,5 @@ pub fn set_everywhere(
 /// Takes permissions away without asking.
 pub fn clear(context: &Context, user: &str, vhost: &str) -> Result<(), Failure> {
     let done = format!("user '{user}' has no permissions in vhost '{vhost}' any more");
-    context.change(Method::Delete, &path(user, vhost), None, &done)
+    context.send_change(Method::Delete, &path(user, vhost), None, &done)
 }

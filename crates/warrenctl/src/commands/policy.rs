@@ -3,7 +3,7 @@
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
-use super::listing::{InVhost, ListOptions};
+use super::listing::{ListOptions, VhostResource};
 use super::{Context, arguments};
 use crate::client::{Method, segment};
 use crate::failure::Failure;
@@ -25,7 +25,7 @@ pub enum Verb {
     List(ListOptions),
     /// Show a policy.
     #[command(after_help = "Example: warrenctl policy show lost")]
-    Show(InVhost),
+    Show(VhostResource),
     /// Make or replace a policy; it applies at once.
     #[command(
         after_help = "Example: warrenctl policy declare lost --pattern '^events' --apply-to exchanges --set alternate-exchange=lost"
@@ -33,7 +33,7 @@ pub enum Verb {
     Declare(Declare),
     /// Take a policy away.
     #[command(after_help = "Example: warrenctl policy delete lost --yes")]
-    Delete(InVhost),
+    Delete(VhostResource),
 }
 
 /// The kind of object that a policy applies to.
@@ -65,7 +65,7 @@ impl ApplyTo {
 #[derive(Debug, clap::Args)]
 pub struct Declare {
     #[command(flatten)]
-    policy: InVhost,
+    policy: VhostResource,
     /// Regular expression over names.
     #[arg(long, value_name = "REGEX")]
     pattern: String,
@@ -82,14 +82,14 @@ pub struct Declare {
 
 /// Which kind of policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum PolicyKind {
     /// A policy.
     Policy,
     /// An operator policy.
     Operator,
 }
 
-impl Kind {
+impl PolicyKind {
     fn path(self) -> &'static str {
         match self {
             Self::Policy => "policies",
@@ -106,10 +106,12 @@ impl Kind {
 }
 
 /// Runs one verb.
-pub fn run(context: &Context, kind: Kind, verb: &Verb) -> Result<(), Failure> {
+pub fn run(context: &Context, kind: PolicyKind, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => list(context, kind, options.vhost.as_deref()),
-        Verb::Show(policy) => context.object(&context.client.get(&policy.path(kind.path()), &[])?),
+        Verb::Show(policy) => {
+            context.print_object(&context.client.get(&policy.path(kind.path()), &[])?)
+        }
         Verb::Declare(options) => {
             let definition = arguments::object(&options.definition);
             let body = json!({
@@ -121,7 +123,7 @@ pub fn run(context: &Context, kind: Kind, verb: &Verb) -> Result<(), Failure> {
             put(context, kind, &options.policy, &body)
         }
         Verb::Delete(policy) => {
-            context.ask_if_meant(&format!(
+            context.confirm(&format!(
                 "Take {} '{}' in vhost '{}' away",
                 kind.noun(),
                 policy.name,
@@ -133,23 +135,28 @@ pub fn run(context: &Context, kind: Kind, verb: &Verb) -> Result<(), Failure> {
 }
 
 /// Lists policies.
-pub fn list(context: &Context, kind: Kind, vhost: Option<&str>) -> Result<(), Failure> {
+pub fn list(context: &Context, kind: PolicyKind, vhost: Option<&str>) -> Result<(), Failure> {
     let path = match vhost {
         Some(vhost) => format!("/api/{}/{}", kind.path(), segment(vhost)),
         None => format!("/api/{}", kind.path()),
     };
-    let answer = context.client.get(&path, &[])?;
-    context.list(&answer, &path, &COLUMNS)
+    let response = context.client.get(&path, &[])?;
+    context.print_list(&response, &path, &COLUMNS)
 }
 
 /// Makes or replaces a policy from its JSON.
-pub fn put(context: &Context, kind: Kind, policy: &InVhost, body: &Value) -> Result<(), Failure> {
+pub fn put(
+    context: &Context,
+    kind: PolicyKind,
+    policy: &VhostResource,
+    body: &Value,
+) -> Result<(), Failure> {
     let done = format!("{} '{}' applies", kind.noun(), policy.name);
-    context.change(Method::Put, &policy.path(kind.path()), Some(body), &done)
+    context.send_change(Method::Put, &policy.path(kind.path()), Some(body), &done)
 }
 
 /// Takes a policy away without asking.
-pub fn delete(context: &Context, kind: Kind, policy: &InVhost) -> Result<(), Failure> {
-    let what = format!("{} '{}'", kind.noun(), policy.name);
-    context.take_away(&policy.path(kind.path()), &what)
+pub fn delete(context: &Context, kind: PolicyKind, policy: &VhostResource) -> Result<(), Failure> {
+    let description = format!("{} '{}'", kind.noun(), policy.name);
+    context.delete_resource(&policy.path(kind.path()), &description)
 }

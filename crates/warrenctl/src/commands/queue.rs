@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
-use super::listing::{self, InVhost, ListOptions};
+use super::listing::{self, ListOptions, VhostResource};
 use super::{Context, arguments, cluster, shelf};
 use crate::client::{Method, Request};
 use crate::failure::Failure;
@@ -33,7 +33,7 @@ pub enum Verb {
     List(ListOptions),
     /// Show a queue with its consumers and rates.
     #[command(after_help = "Example: warrenctl queue show orders")]
-    Show(InVhost),
+    Show(VhostResource),
     /// Declare a queue; one that is there as asked stays as it is.
     #[command(
         after_help = "Example: warrenctl queue declare orders --type quorum --argument x-max-length=1000"
@@ -46,25 +46,25 @@ pub enum Verb {
     ///
     /// Replicas and their leader are those of the queue's shard, which other queues share.
     #[command(after_help = "Example: warrenctl queue quorum-status orders --vhost shop")]
-    QuorumStatus(InVhost),
+    QuorumStatus(VhostResource),
     /// Let another replica of a durable queue lead it, and the other queues of its shard.
     #[command(after_help = "Example: warrenctl queue transfer-leader orders node2 --wait")]
     TransferLeader(TransferLeader),
     /// Give a node its share of replicas again, as `cluster revive` does: the placement ring decides which.
     #[command(after_help = "Example: warrenctl queue grow node3 --wait")]
-    Grow(cluster::Leaving),
+    Grow(cluster::NodeMoveArgs),
     /// Take all replicas and leaderships from a node, as `cluster drain` does: they go to the others.
     #[command(after_help = "Example: warrenctl queue shrink node3 --wait --yes")]
-    Shrink(cluster::Leaving),
+    Shrink(cluster::NodeMoveArgs),
     /// Take all messages that are ready out of a queue.
     #[command(after_help = "Example: warrenctl queue purge orders --yes")]
-    Purge(InVhost),
+    Purge(VhostResource),
     /// Stop a queue's deliveries until it is resumed; publishes go on.
     #[command(after_help = "Example: warrenctl queue pause orders")]
-    Pause(InVhost),
+    Pause(VhostResource),
     /// Let a paused queue deliver again.
     #[command(after_help = "Example: warrenctl queue resume orders")]
-    Resume(InVhost),
+    Resume(VhostResource),
     /// Show the messages that died in a queue and had nowhere to go; or return, move or delete
     /// them.
     #[command(after_help = "Example: warrenctl queue parked orders --return")]
@@ -75,10 +75,10 @@ pub enum Verb {
 #[derive(Debug, clap::Args)]
 pub struct Declare {
     #[command(flatten)]
-    queue: InVhost,
+    queue: VhostResource,
     /// Its type; without it, the virtual host's default.
     #[arg(long = "type", value_enum)]
-    kind: Option<Kind>,
+    kind: Option<QueueTypeArg>,
     /// It is gone with its node.
     #[arg(long)]
     transient: bool,
@@ -92,28 +92,28 @@ pub struct Declare {
 
 /// Types of queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Kind {
+enum QueueTypeArg {
     /// Replicated, as durable queues of both types are.
     Quorum,
     /// Without what only quorum queues have.
     Classic,
 }
 
-const TYPE: &str = "x-queue-type";
+const QUEUE_TYPE_ARGUMENT: &str = "x-queue-type";
 
 impl Declare {
     /// The arguments, with the type among them.
     fn arguments(&self) -> Result<Value, Failure> {
         let mut all = arguments::object(&self.arguments);
         if let Some(kind) = self.kind {
-            if all.get(TYPE).is_some() {
+            if all.get(QUEUE_TYPE_ARGUMENT).is_some() {
                 return Err(Failure::Usage(format!(
-                    "give the type as --type or as --argument {TYPE}, not both"
+                    "give the type as --type or as --argument {QUEUE_TYPE_ARGUMENT}, not both"
                 )));
             }
-            all[TYPE] = match kind {
-                Kind::Quorum => "quorum".into(),
-                Kind::Classic => "classic".into(),
+            all[QUEUE_TYPE_ARGUMENT] = match kind {
+                QueueTypeArg::Quorum => "quorum".into(),
+                QueueTypeArg::Classic => "classic".into(),
             };
         }
         Ok(all)
@@ -124,7 +124,7 @@ impl Declare {
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     #[command(flatten)]
-    queue: InVhost,
+    queue: VhostResource,
     /// Only if it has no messages.
     #[arg(long)]
     if_empty: bool,
@@ -137,7 +137,7 @@ pub struct Delete {
 #[derive(Debug, clap::Args)]
 pub struct TransferLeader {
     #[command(flatten)]
-    queue: InVhost,
+    queue: VhostResource,
     /// The node, which must have a replica.
     node: String,
     /// Wait until it leads, however far it is behind.
@@ -148,27 +148,27 @@ pub struct TransferLeader {
     timeout: u64,
 }
 
-const REPLICAS: [&str; 4] = ["node", "state", "last_index", "draining"];
+const REPLICA_COLUMNS: [&str; 4] = ["node", "state", "last_index", "draining"];
 
 /// Where a queue's replicas are told.
-fn quorum(queue: &InVhost, what: &str) -> String {
-    format!("{}/{what}", queue.path("queues/quorum"))
+fn quorum_path(queue: &VhostResource, endpoint: &str) -> String {
+    format!("{}/{endpoint}", queue.path("queues/quorum"))
 }
 
 /// Prints what the leader says of a queue's replicas, or the asked node if it cannot be asked.
-pub fn quorum_status(context: &Context, queue: &InVhost) -> Result<(), Failure> {
-    let path = quorum(queue, "status");
-    let mut answer = context.client.get(&path, &[])?;
-    let leader = answer.get("leader").and_then(Value::as_str);
-    if let Some(leader) = leader.filter(|leader| answer["asked"] != **leader)
-        && let Ok(client) = cluster::client_of(context, leader)
-        && let Ok(better) = client.get(&path, &[])
+pub fn quorum_status(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
+    let path = quorum_path(queue, "status");
+    let mut response = context.client.get(&path, &[])?;
+    let leader = response.get("leader").and_then(Value::as_str);
+    if let Some(leader) = leader.filter(|leader| response["asked"] != **leader)
+        && let Ok(client) = cluster::client_for_node(context, leader)
+        && let Ok(from_leader) = client.get(&path, &[])
     {
-        answer = better;
+        response = from_leader;
     }
-    let replicas = listing::rows(answer.get("replicas").unwrap_or(&Value::Null), &path)?;
-    output::print(context.format, &answer, || {
-        let field = |name: &str| output::cell(answer.get(name).unwrap_or(&Value::Null));
+    let replicas = listing::rows(response.get("replicas").unwrap_or(&Value::Null), &path)?;
+    output::print(context.format, &response, || {
+        let field = |name: &str| output::cell(response.get(name).unwrap_or(&Value::Null));
         format!(
             "shard {}, leader {}, preferred leader {}, term {}, commit index {}\n\n{}",
             field("shard"),
@@ -176,33 +176,33 @@ pub fn quorum_status(context: &Context, queue: &InVhost) -> Result<(), Failure> 
             field("preferred_leader"),
             field("term"),
             field("commit_index"),
-            output::Table::of(&REPLICAS, replicas)
+            output::Table::from_objects(&REPLICA_COLUMNS, replicas)
         )
     })
 }
 
 fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Failure> {
     let TransferLeader { queue, node, .. } = options;
-    let path = quorum(queue, "leader");
+    let path = quorum_path(queue, "leader");
     let body = json!({"node": node});
-    let what = format!("node '{node}' leads queue '{}'", queue.name);
+    let goal = format!("node '{node}' leads queue '{}'", queue.name);
     match context.client.send(Method::Put, &path, Some(&body)) {
         Ok(_) => {
-            context.done(&what);
+            context.print_status(&goal);
             return Ok(());
         }
         // It may be decided, and take its time.
-        Err(Failure::Unavailable(why)) if options.wait => {
-            let status = context.client.get(&quorum(queue, "status"), &[])?;
+        Err(Failure::Unavailable(reason)) if options.wait => {
+            let status = context.client.get(&quorum_path(queue, "status"), &[])?;
             if status["preferred_leader"] != node.as_str() {
-                return Err(Failure::Unavailable(why));
+                return Err(Failure::Unavailable(reason));
             }
         }
         Err(failure) => return Err(failure),
     }
-    cluster::wait(context, Duration::from_secs(options.timeout), &what, || {
-        let answer = context.client.get(&quorum(queue, "status"), &[])?;
-        let leader = answer.get("leader").unwrap_or(&Value::Null);
+    cluster::poll_until(context, Duration::from_secs(options.timeout), &goal, || {
+        let response = context.client.get(&quorum_path(queue, "status"), &[])?;
+        let leader = response.get("leader").unwrap_or(&Value::Null);
         Ok((leader != node.as_str()).then(|| format!("{} still leads", output::cell(leader))))
     })
 }
@@ -211,7 +211,7 @@ fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Fa
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "queues", options, &COLUMNS),
-        Verb::Show(queue) => context.object(&context.client.get(&queue.path("queues"), &[])?),
+        Verb::Show(queue) => context.print_object(&context.client.get(&queue.path("queues"), &[])?),
         Verb::Declare(declare) => {
             let body = json!({
                 "durable": !declare.transient,
@@ -220,11 +220,11 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             });
             let path = declare.queue.path("queues");
             let done = format!("queue '{}' is declared", declare.queue.name);
-            context.change(Method::Put, &path, Some(&body), &done)
+            context.send_change(Method::Put, &path, Some(&body), &done)
         }
         Verb::Delete(options) => {
-            let InVhost { name, vhost } = &options.queue;
-            context.ask_if_meant(&format!(
+            let VhostResource { name, vhost } = &options.queue;
+            context.confirm(&format!(
                 "Delete queue '{name}' in vhost '{vhost}' and what is in it"
             ))?;
             delete(context, options)
@@ -233,11 +233,11 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::TransferLeader(options) => transfer_leader(context, options),
         Verb::Grow(options) => cluster::revive(context, options),
         Verb::Shrink(options) => cluster::drain(context, options),
-        Verb::Pause(queue) => shelf::pause(context, queue, true),
-        Verb::Resume(queue) => shelf::pause(context, queue, false),
+        Verb::Pause(queue) => shelf::set_paused(context, queue, true),
+        Verb::Resume(queue) => shelf::set_paused(context, queue, false),
         Verb::Parked(options) => shelf::parked(context, options),
         Verb::Purge(queue) => {
-            context.ask_if_meant(&format!(
+            context.confirm(&format!(
                 "Take all messages out of queue '{}' in vhost '{}'",
                 queue.name, queue.vhost
             ))?;
@@ -255,18 +255,18 @@ fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
         query.push(("if-unused", "true"));
     }
     let path = options.queue.path("queues");
-    context.client.send_with(&Request {
+    context.client.send_request(&Request {
         query: &query,
-        ..Request::of(Method::Delete, &path)
+        ..Request::new(Method::Delete, &path)
     })?;
-    context.done(&format!("queue '{}' is deleted", options.queue.name));
+    context.print_status(&format!("queue '{}' is deleted", options.queue.name));
     Ok(())
 }
 
 /// Deletes a queue without asking.
 pub fn delete_now(
     context: &Context,
-    queue: InVhost,
+    queue: VhostResource,
     if_empty: bool,
     if_unused: bool,
 ) -> Result<(), Failure> {
@@ -279,8 +279,8 @@ pub fn delete_now(
 }
 
 /// Purges a queue without asking.
-pub fn purge(context: &Context, queue: &InVhost) -> Result<(), Failure> {
+pub fn purge(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
     let path = format!("{}/contents", queue.path("queues"));
     let done = format!("queue '{}' is purged", queue.name);
-    context.change(Method::Delete, &path, None, &done)
+    context.send_change(Method::Delete, &path, None, &done)
 }

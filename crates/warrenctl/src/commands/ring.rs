@@ -10,7 +10,7 @@ use crate::client::Method;
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
-const MEMBERS: [&str; 6] = [
+const MEMBER_COLUMNS: [&str; 6] = [
     "name",
     "node",
     "up",
@@ -19,7 +19,7 @@ const MEMBERS: [&str; 6] = [
     "address",
 ];
 
-const MOVES: [&str; 5] = ["shard", "what", "from", "to", "when"];
+const MOVE_COLUMNS: [&str; 5] = ["shard", "what", "from", "to", "when"];
 
 /// The verbs for the ring.
 #[derive(Debug, Subcommand)]
@@ -60,13 +60,13 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 }
 
 /// The moves in an answer of `/api/ring`, each with when it happens.
-fn moves(answer: &Value) -> Result<Vec<Value>, Failure> {
+fn planned_moves(response: &Value) -> Result<Vec<Value>, Failure> {
     let mut all = Vec::new();
     for (list, when) in [
         ("moves", "when the node has caught up"),
         ("given", "with a rebalance"),
     ] {
-        let rows = listing::rows(answer.get(list).unwrap_or(&Value::Null), "/api/ring")?;
+        let rows = listing::rows(response.get(list).unwrap_or(&Value::Null), "/api/ring")?;
         for row in rows {
             let mut row = row.clone();
             let is_replica = row["what"] == "replica";
@@ -78,14 +78,14 @@ fn moves(answer: &Value) -> Result<Vec<Value>, Failure> {
 }
 
 fn plan(context: &Context) -> Result<(), Failure> {
-    let answer = context.client.get("/api/ring", &[])?;
-    let moves = moves(&answer)?;
+    let response = context.client.get("/api/ring", &[])?;
+    let moves = planned_moves(&response)?;
     output::print(context.format, &Value::Array(moves.clone()), || {
         if moves.is_empty() {
             return "nothing moves: every shard has its replicas, and is led by the node that the ring prefers\n"
                 .to_owned();
         }
-        Table::of(&MOVES, &moves).to_string()
+        Table::from_objects(&MOVE_COLUMNS, &moves).to_string()
     })
 }
 
@@ -93,12 +93,12 @@ fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
     let path = "/api/rebalance/queues";
     if !options.wait {
         let done = "leaderships go to the nodes that the ring prefers";
-        return context.change(Method::Post, path, None, done);
+        return context.send_change(Method::Post, path, None, done);
     }
     context.client.send(Method::Post, path, None)?;
-    let what = "every shard is led by the node that the ring prefers";
-    cluster::wait(context, Duration::from_secs(options.timeout), what, || {
-        let moves = moves(&context.client.get("/api/ring", &[])?)?;
+    let goal = "every shard is led by the node that the ring prefers";
+    cluster::poll_until(context, Duration::from_secs(options.timeout), goal, || {
+        let moves = planned_moves(&context.client.get("/api/ring", &[])?)?;
         let left = moves.iter().filter(|row| row["what"] == "leadership");
         let left = left.count();
         Ok((left > 0).then(|| format!("{left} leaderships still move")))
@@ -106,20 +106,20 @@ fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
 }
 
 fn show(context: &Context) -> Result<(), Failure> {
-    let answer = context.client.get("/api/ring", &[])?;
+    let response = context.client.get("/api/ring", &[])?;
     let members = listing::rows(
-        answer.get("members").unwrap_or(&Value::Null),
+        response.get("members").unwrap_or(&Value::Null),
         "/api/ring (members)",
     )?;
     let mut members = members.to_vec();
     output::sort(&mut members, "name");
-    output::print(context.format, &answer, || {
-        let field = |name: &str| output::cell(answer.get(name).unwrap_or(&Value::Null));
+    output::print(context.format, &response, || {
+        let field = |name: &str| output::cell(response.get(name).unwrap_or(&Value::Null));
         format!(
             "ring epoch {}, {} shards\n\n{}",
             field("epoch"),
             field("shards"),
-            Table::of(&MEMBERS, &members)
+            Table::from_objects(&MEMBER_COLUMNS, &members)
         )
     })
 }

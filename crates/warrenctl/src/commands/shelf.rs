@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::listing::InVhost;
+use super::listing::VhostResource;
 use super::{Context, arguments};
 use crate::client::{Method, Request};
 use crate::failure::Failure;
@@ -24,7 +24,7 @@ const COLUMNS: [&str; 7] = [
 #[derive(Debug, clap::Args)]
 pub struct Peek {
     #[command(flatten)]
-    queue: InVhost,
+    queue: VhostResource,
     /// How many to show at most, up to 1000.
     #[arg(long, default_value_t = 10)]
     count: u32,
@@ -54,7 +54,7 @@ pub struct Parked {
 #[derive(Debug, clap::Args)]
 pub struct Move {
     #[command(flatten)]
-    queue: InVhost,
+    queue: VhostResource,
     /// The queue that gets them.
     target: String,
     /// How many at most; all that are ready without it.
@@ -66,7 +66,7 @@ pub struct Move {
 #[derive(Debug, clap::Args)]
 pub struct Return {
     #[command(flatten)]
-    queue: InVhost,
+    queue: VhostResource,
     /// Only those that last died for this reason.
     #[arg(long, value_parser = ["rejected", "expired", "maxlen", "delivery_limit"])]
     reason: Option<String>,
@@ -87,22 +87,22 @@ pub struct Return {
     dry_run: bool,
 }
 
-fn path(queue: &InVhost, what: &str) -> String {
-    format!("{}/{what}", queue.path("queues"))
+fn path(queue: &VhostResource, endpoint: &str) -> String {
+    format!("{}/{endpoint}", queue.path("queues"))
 }
 
 /// Pauses a queue, or lets it deliver again.
-pub fn pause(context: &Context, queue: &InVhost, paused: bool) -> Result<(), Failure> {
-    let (method, now) = if paused {
+pub fn set_paused(context: &Context, queue: &VhostResource, paused: bool) -> Result<(), Failure> {
+    let (method, action) = if paused {
         (Method::Put, "is paused")
     } else {
         (Method::Delete, "delivers again")
     };
-    context.change(
+    context.send_change(
         method,
         &path(queue, "pause"),
         None,
-        &format!("queue '{}' {now}", queue.name),
+        &format!("queue '{}' {action}", queue.name),
     )
 }
 
@@ -111,16 +111,21 @@ pub fn peek(context: &Context, options: &Peek) -> Result<(), Failure> {
     show(context, options, "messages", &COLUMNS[..COLUMNS.len() - 1])
 }
 
-fn show(context: &Context, options: &Peek, shelf: &str, columns: &[&str]) -> Result<(), Failure> {
+fn show(
+    context: &Context,
+    options: &Peek,
+    endpoint: &str,
+    columns: &[&str],
+) -> Result<(), Failure> {
     let (path, count, truncate) = (
-        path(&options.queue, shelf),
+        path(&options.queue, endpoint),
         options.count.to_string(),
         options.truncate.to_string(),
     );
-    let answer = context
+    let response = context
         .client
         .get(&path, &[("count", &count), ("truncate", &truncate)])?;
-    context.list(&answer, &path, columns)
+    context.print_list(&response, &path, columns)
 }
 
 /// Shows parked messages, or deals with them.
@@ -141,12 +146,12 @@ pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
             "returned",
         )
     } else if options.delete {
-        context.ask_if_meant(&format!(
+        context.confirm(&format!(
             "Delete the parked messages of queue '{}' in vhost '{}'",
             queue.name, queue.vhost
         ))?;
-        let deleted = whole(context, Method::Delete, &path(queue, "parked"), None)?;
-        report(context, &deleted, "deleted")
+        let deleted = send_bulk_request(context, Method::Delete, &path(queue, "parked"), None)?;
+        print_counts(context, &deleted, "deleted")
     } else {
         show(context, &options.shown, "parked", &COLUMNS)
     }
@@ -159,7 +164,7 @@ pub fn move_to(context: &Context, options: &Move) -> Result<(), Failure> {
 }
 
 /// Sends dead letters home.
-pub fn return_home(context: &Context, options: &Return) -> Result<(), Failure> {
+pub fn return_dead_letters(context: &Context, options: &Return) -> Result<(), Failure> {
     let ms = |seconds: Option<u32>| seconds.map(|seconds| u64::from(seconds) * 1000);
     let body = json!({
         "reason": options.reason,
@@ -178,27 +183,27 @@ pub fn return_home(context: &Context, options: &Return) -> Result<(), Failure> {
 }
 
 fn post(context: &Context, path: &str, body: Value, done: &str) -> Result<(), Failure> {
-    let answer = whole(context, Method::Post, path, Some(body))?;
-    report(context, &answer, done)
+    let response = send_bulk_request(context, Method::Post, path, Some(body))?;
+    print_counts(context, &response, done)
 }
 
-fn whole(
+fn send_bulk_request(
     context: &Context,
     method: Method,
     path: &str,
     body: Option<Value>,
 ) -> Result<Value, Failure> {
-    to_the_end(body, |query, body| {
-        context.client.send_with(&Request {
+    send_with_cursor(body, |query, body| {
+        context.client.send_request(&Request {
             query,
             body,
-            ..Request::of(method, path)
+            ..Request::new(method, path)
         })
     })
 }
 
 /// Repeats a request from where its time ran out, and adds up the answers.
-fn to_the_end(
+fn send_with_cursor(
     mut body: Option<Value>,
     mut send: impl FnMut(&[(&str, &str)], Option<&Value>) -> Result<Value, Failure>,
 ) -> Result<Value, Failure> {
@@ -222,20 +227,20 @@ fn to_the_end(
     Ok(sum)
 }
 
-fn report(context: &Context, answer: &Value, done: &str) -> Result<(), Failure> {
-    output::print(context.format, answer, || {
-        let noun = if answer["messages"] == 1 {
+fn print_counts(context: &Context, response: &Value, done: &str) -> Result<(), Failure> {
+    output::print(context.format, response, || {
+        let noun = if response["messages"] == 1 {
             "message"
         } else {
             "messages"
         };
-        let mut text = format!("{} {noun} {done}\n", answer["messages"]);
-        for (field, whither) in [
+        let mut text = format!("{} {noun} {done}\n", response["messages"]);
+        for (field, label) in [
             ("queues", "to queue"),
             ("missing", "left here: there is no queue"),
         ] {
-            for (name, count) in answer[field].as_object().into_iter().flatten() {
-                text += &format!("  {count} {whither} '{}'\n", output::cell(&json!(name)));
+            for (name, count) in response[field].as_object().into_iter().flatten() {
+                text += &format!("  {count} {label} '{}'\n", output::cell(&json!(name)));
             }
         }
         text
@@ -247,18 +252,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_goes_on_where_its_time_ran_out() {
-        let mut answers = vec![
+    fn bulk_request_resumes_from_cursor() {
+        let mut responses = vec![
             json!({"messages": 4, "more": false, "queues": {"a": 1, "c": 3}}),
             json!({"messages": 3, "more": true, "from": "here", "queues": {"a": 2, "b": 1}}),
         ];
-        let mut asked = Vec::new();
-        let sum = to_the_end(Some(json!({"count": 10})), |query, body| {
-            asked.push(json!([query, body]));
-            Ok(answers.pop().unwrap_or_default())
+        let mut requests = Vec::new();
+        let sum = send_with_cursor(Some(json!({"count": 10})), |query, body| {
+            requests.push(json!([query, body]));
+            Ok(responses.pop().unwrap_or_default())
         });
         assert_eq!(
-            json!(asked),
+            json!(requests),
             json!([[[], {"count": 10}], [[["from", "here"]], {"count": 7}]])
         );
         assert_eq!(

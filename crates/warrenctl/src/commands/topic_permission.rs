@@ -88,7 +88,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             vhost,
             exchange,
         }) => {
-            context.ask_if_meant(&format!(
+            context.confirm(&format!(
                 "Let user '{name}' use any routing key in vhost '{vhost}'"
             ))?;
             clear(context, name, vhost, exchange.as_deref())
@@ -103,7 +103,7 @@ pub fn list(context: &Context, vhost: Option<&str>, user: Option<&str>) -> Resul
         (None, Some(user)) => format!("/api/users/{}/topic-permissions", segment(user)),
         (None, None) => "/api/topic-permissions".to_owned(),
     };
-    context.list(&context.client.get(&path, &[])?, &path, &COLUMNS)
+    context.print_list(&context.client.get(&path, &[])?, &path, &COLUMNS)
 }
 
 fn path(user: &str, vhost: &str) -> String {
@@ -124,7 +124,7 @@ pub fn set(
 ) -> Result<(), Failure> {
     let body = json!({"exchange": exchange, "write": write, "read": read});
     let done = format!("topic permissions of user '{user}' for exchange '{exchange}' are set");
-    context.change(Method::Put, &path(user, vhost), Some(&body), &done)
+    context.send_change(Method::Put, &path(user, vhost), Some(&body), &done)
 }
 
 /// Takes topic permissions away without asking.
@@ -136,10 +136,10 @@ pub fn clear(
 ) -> Result<(), Failure> {
     let query: Vec<(&str, &str)> = exchange.iter().map(|name| ("exchange", *name)).collect();
     let path = path(user, vhost);
-    context.client.send_with(&Request {
+    context.client.send_request(&Request {
         query: &query,
-        ..Request::of(Method::Delete, &path)
+        ..Request::new(Method::Delete, &path)
     })?;
-    context.done(&format!("topic permissions of user '{user}' are gone"));
+    context.print_status(&format!("topic permissions of user '{user}' are gone"));
     Ok(())
 }

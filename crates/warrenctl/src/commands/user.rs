@@ -9,7 +9,7 @@ use crate::failure::Failure;
 
 const COLUMNS: [&str; 2] = ["name", "tags"];
 /// Tags that permit something.
-const TAGS: [&str; 5] = [
+const PRIVILEGE_TAGS: [&str; 5] = [
     "administrator",
     "monitoring",
     "policymaker",
@@ -27,7 +27,7 @@ pub enum Verb {
     List,
     /// Show a user.
     #[command(after_help = "Example: warrenctl user show alice")]
-    Show(Name),
+    Show(UserArg),
     /// Make a user, or give a user that is there another password or other tags.
     #[command(
         visible_alias = "add",
@@ -77,7 +77,7 @@ pub struct Delete {
 
 /// A user.
 #[derive(Debug, clap::Args)]
-pub struct Name {
+pub struct UserArg {
     /// Its name.
     name: String,
 }
@@ -137,13 +137,15 @@ pub struct SetTags {
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List => list(context, &COLUMNS),
-        Verb::Show(Name { name }) => context.object(&context.client.get(&path(name), &[])?),
+        Verb::Show(UserArg { name }) => {
+            context.print_object(&context.client.get(&path(name), &[])?)
+        }
         Verb::Declare(options) => {
             let mut body = json!({"tags": options.tags});
             let mut done = format!("user '{}' is there", options.name);
-            if !put_password(&mut body, &options.password)? {
+            if !add_password(&mut body, &options.password)? {
                 match context.client.get(&path(&options.name), &[]) {
-                    Ok(known) => keep_password(&mut body, &known),
+                    Ok(existing) => keep_password(&mut body, &existing),
                     // There is none: it is made without a password.
                     Err(Failure::Data(_)) => {}
                     Err(failure) => return Err(failure),
@@ -153,21 +155,21 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 }
             }
             put(context, &options.name, &body, options.force, &done)?;
-            warn_of_tags(context, &options.tags);
+            warn_about_unknown_tags(context, &options.tags);
             Ok(())
         }
         Verb::ChangePassword(options) => {
             let mut body = json!({});
-            if !put_password(&mut body, &options.password)? {
+            if !add_password(&mut body, &options.password)? {
                 let text =
                     "no password is given; use --password-stdin, --new-password or --password-hash";
                 return Err(Failure::Usage(text.to_owned()));
             }
-            change(context, &options.name, body, options.force)
+            update_password(context, &options.name, body, options.force)
         }
         Verb::SetTags(SetTags { name, tags, force }) => set_tags(context, name, tags, *force),
         Verb::Delete(Delete { name, force }) => {
-            context.ask_if_meant(&format!("Delete user '{name}' and its permissions"))?;
+            context.confirm(&format!("Delete user '{name}' and its permissions"))?;
             delete(context, name, *force)
         }
     }
@@ -179,13 +181,13 @@ pub fn path(name: &str) -> String {
 }
 
 /// Puts the password into what is sent, if one is given. Says whether one is.
-fn put_password(body: &mut Value, password: &Password) -> Result<bool, Failure> {
+fn add_password(body: &mut Value, password: &Password) -> Result<bool, Failure> {
     if let Some(hash) = &password.password_hash {
         body["password_hash"] = json!(hash);
     } else if password.password_stdin {
         body["password"] = json!(password::read()?);
     } else if let Some(password) = &password.new_password {
-        body["password"] = json!(password::not_empty(password)?);
+        body["password"] = json!(password::require_non_empty(password)?);
     } else {
         return Ok(false);
     }
@@ -193,16 +195,16 @@ fn put_password(body: &mut Value, password: &Password) -> Result<bool, Failure> 
 }
 
 /// Puts the hash of a known user's password into what is sent: without any, the API takes the password away, as RabbitMQ's does.
-fn keep_password(body: &mut Value, known: &Value) {
+fn keep_password(body: &mut Value, existing: &Value) {
     for key in ["password_hash", "hashing_algorithm"] {
-        body[key] = known[key].clone();
+        body[key] = existing[key].clone();
     }
 }
 
 /// Lists users with these columns.
 pub fn list(context: &Context, columns: &[&str]) -> Result<(), Failure> {
-    let answer = context.client.get("/api/users", &[])?;
-    context.list(&answer, "/api/users", columns)
+    let response = context.client.get("/api/users", &[])?;
+    context.print_list(&response, "/api/users", columns)
 }
 
 /// Makes a user with a password, or with its hash.
@@ -214,7 +216,7 @@ pub fn add(context: &Context, name: &str, secret: &str, is_hash: bool) -> Result
     let key = if is_hash { "password_hash" } else { "password" };
     let body = json!({"tags": [], key: secret});
     let done = format!("user '{name}' is there");
-    context.change(Method::Put, &path(name), Some(&body), &done)
+    context.send_change(Method::Put, &path(name), Some(&body), &done)
 }
 
 /// Gives a user another password.
@@ -224,19 +226,24 @@ pub fn change_password(
     password: &str,
     force: Force,
 ) -> Result<(), Failure> {
-    let body = json!({"password": password::not_empty(password)?});
-    change(context, name, body, force)
+    let body = json!({"password": password::require_non_empty(password)?});
+    update_password(context, name, body, force)
 }
 
 /// Takes a user's password away, without asking.
 pub fn clear_password(context: &Context, name: &str, force: Force) -> Result<(), Failure> {
-    change(context, name, json!({"password_hash": ""}), force)
+    update_password(context, name, json!({"password_hash": ""}), force)
 }
 
 /// Changes a user that is there, and keeps its tags.
-fn change(context: &Context, name: &str, mut body: Value, force: Force) -> Result<(), Failure> {
-    let known = context.client.get(&path(name), &[])?;
-    body["tags"] = known["tags"].clone();
+fn update_password(
+    context: &Context,
+    name: &str,
+    mut body: Value,
+    force: Force,
+) -> Result<(), Failure> {
+    let existing = context.client.get(&path(name), &[])?;
+    body["tags"] = existing["tags"].clone();
     let done = format!("the password of user '{name}' is changed");
     put(context, name, &body, force, &done)
 }
@@ -252,9 +259,9 @@ fn put(
     let request = Request {
         query: force.query(),
         body: Some(body),
-        ..Request::of(Method::Put, &path)
+        ..Request::new(Method::Put, &path)
     };
-    context.carry_out(&request, done)
+    context.send_change_request(&request, done)
 }
 
 /// Sets a user's tags, and keeps its password.
@@ -268,20 +275,21 @@ pub fn set_tags(
     keep_password(&mut body, &context.client.get(&path(name), &[])?);
     let done = format!("user '{name}' has the tags: {}", tags.join(", "));
     put(context, name, &body, force, &done)?;
-    warn_of_tags(context, tags);
+    warn_about_unknown_tags(context, tags);
     Ok(())
 }
 
 /// Other tags are kept, as RabbitMQ does, and are misspelt ones more often than not.
-fn warn_of_tags(context: &Context, tags: &[String]) {
-    let is_idle =
-        |tag: &&String| !tag.is_empty() && *tag != PROTECTED && !TAGS.contains(&tag.as_str());
-    let idle: Vec<&str> = tags.iter().filter(is_idle).map(String::as_str).collect();
-    if !idle.is_empty() {
-        context.done(&format!(
+fn warn_about_unknown_tags(context: &Context, tags: &[String]) {
+    let is_unknown = |tag: &&String| {
+        !tag.is_empty() && *tag != PROTECTED && !PRIVILEGE_TAGS.contains(&tag.as_str())
+    };
+    let unknown: Vec<&str> = tags.iter().filter(is_unknown).map(String::as_str).collect();
+    if !unknown.is_empty() {
+        context.print_status(&format!(
             "these tags permit nothing: {}; those that do are {}",
-            idle.join(", "),
-            TAGS.join(", ")
+            unknown.join(", "),
+            PRIVILEGE_TAGS.join(", ")
         ));
     }
 }
@@ -291,7 +299,7 @@ pub fn delete(context: &Context, name: &str, force: Force) -> Result<(), Failure
     let path = path(name);
     let request = Request {
         query: force.query(),
-        ..Request::of(Method::Delete, &path)
+        ..Request::new(Method::Delete, &path)
     };
-    context.carry_out(&request, &format!("user '{name}' is deleted"))
+    context.send_change_request(&request, &format!("user '{name}' is deleted"))
 }

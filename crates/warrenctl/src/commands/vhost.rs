@@ -17,7 +17,7 @@ pub enum Verb {
     List,
     /// Show a virtual host.
     #[command(after_help = "Example: warrenctl vhost show shop")]
-    Show(Name),
+    Show(VhostArg),
     /// Make a virtual host; of one that is there, what is named changes.
     #[command(
         visible_alias = "add",
@@ -26,7 +26,7 @@ pub enum Verb {
     Declare(Declare),
     /// Delete a virtual host and all that is in it.
     #[command(after_help = "Example: warrenctl vhost delete shop --yes")]
-    Delete(Name),
+    Delete(VhostArg),
 }
 
 /// A virtual host, and what is said of it.
@@ -50,7 +50,7 @@ pub struct Declare {
 
 /// A virtual host.
 #[derive(Debug, clap::Args)]
-pub struct Name {
+pub struct VhostArg {
     /// Its name.
     name: String,
 }
@@ -59,10 +59,12 @@ pub struct Name {
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List => list(context, &COLUMNS),
-        Verb::Show(Name { name }) => context.object(&context.client.get(&path(name), &[])?),
+        Verb::Show(VhostArg { name }) => {
+            context.print_object(&context.client.get(&path(name), &[])?)
+        }
         Verb::Declare(options) => declare(context, options),
-        Verb::Delete(Name { name }) => {
-            context.ask_if_meant(&format!("Delete vhost '{name}' and all that is in it"))?;
+        Verb::Delete(VhostArg { name }) => {
+            context.confirm(&format!("Delete vhost '{name}' and all that is in it"))?;
             delete(context, name)
         }
     }
@@ -74,8 +76,8 @@ fn path(name: &str) -> String {
 
 /// Lists virtual hosts with these columns.
 pub fn list(context: &Context, columns: &[&str]) -> Result<(), Failure> {
-    let answer = context.client.get("/api/vhosts", &[])?;
-    context.list(&answer, "/api/vhosts", columns)
+    let response = context.client.get("/api/vhosts", &[])?;
+    context.print_list(&response, "/api/vhosts", columns)
 }
 
 /// Makes a virtual host, or changes what is said of it.
@@ -94,7 +96,7 @@ pub fn declare(context: &Context, options: &Declare) -> Result<(), Failure> {
         body["protected_from_deletion"] = json!(is_protected);
     }
     let done = format!("vhost '{}' is there", options.name);
-    context.change(Method::Put, &path(&options.name), Some(&body), &done)
+    context.send_change(Method::Put, &path(&options.name), Some(&body), &done)
 }
 
 /// Changes what is said of a virtual host that must be there.
@@ -106,5 +108,5 @@ pub fn update(context: &Context, options: &Declare) -> Result<(), Failure> {
 /// Deletes a virtual host without asking.
 pub fn delete(context: &Context, name: &str) -> Result<(), Failure> {
     let done = format!("vhost '{name}' is deleted");
-    context.change(Method::Delete, &path(name), None, &done)
+    context.send_change(Method::Delete, &path(name), None, &done)
 }

@@ -7,21 +7,21 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::cluster::process::Record;
+use crate::cluster::process::ProcessIdentity;
 use crate::repository::Repository;
 
 /// Enough for the summaries of pytest and of the simulator.
 const LAST_LINES: usize = 12;
 
 /// A command that runs meanwhile.
-pub struct Beside {
+pub struct BackgroundJob {
     name: String,
     log: PathBuf,
     child: Child,
-    began: SystemTime,
+    started_at: SystemTime,
 }
 
-impl Beside {
+impl BackgroundJob {
     /// Starts a command. The name says what it is, for people and for its log in the target folder.
     pub fn start(repository: &Repository, name: &str, command: &mut Command) -> Result<Self> {
         let log = repository.target().join(format!("{name}.log"));
@@ -35,20 +35,20 @@ impl Beside {
             name: name.to_owned(),
             log,
             child,
-            began: SystemTime::now(),
+            started_at: SystemTime::now(),
         })
     }
 
     /// How long it ran until its last output: it may have ended long before anybody waits for it.
-    pub fn took(&self) -> Duration {
+    pub fn duration(&self) -> Duration {
         let written = fs::metadata(&self.log).and_then(|log| log.modified());
-        let since = |time: SystemTime| time.duration_since(self.began).ok();
+        let since = |time: SystemTime| time.duration_since(self.started_at).ok();
         written.ok().and_then(since).unwrap_or_default()
     }
 
     /// Ends it, with all that it has started. False if it had ended by itself.
-    pub fn give_up(&mut self) -> Result<bool> {
-        let Some(running) = Record::of(i32::try_from(self.child.id())?) else {
+    pub fn abort(&mut self) -> Result<bool> {
+        let Some(running) = ProcessIdentity::from_pid(i32::try_from(self.child.id())?) else {
             return Ok(false);
         };
         running.kill_with_descendants()?;
@@ -78,7 +78,7 @@ impl Beside {
 
 /// A command that gets only what processor time others leave, so that tests of real processes do
 /// not notice it.
-pub fn idle(repository: &Repository, program: impl AsRef<std::ffi::OsStr>) -> Command {
+pub fn idle_priority(repository: &Repository, program: impl AsRef<std::ffi::OsStr>) -> Command {
     let mut command = repository.command("chrt");
     command.args(["--idle", "0"]).arg(program);
     command
@@ -86,19 +86,19 @@ pub fn idle(repository: &Repository, program: impl AsRef<std::ffi::OsStr>) -> Co
 
 /// A command that has a loopback interface of its own and no other, so that servers can listen on
 /// ports that others have, too; none where the system does not allow it.
-pub fn in_own_network(command: &Command) -> Option<Command> {
-    let own = |words: &[&str]| {
+pub fn in_network_namespace(command: &Command) -> Option<Command> {
+    let unshared_shell = |args: &[&str]| {
         let mut unshare = Command::new("unshare");
         unshare.args(["--user", "--map-current-user", "--keep-caps", "--net", "--"]);
-        unshare.args(["sh", "-c"]).args(words);
+        unshare.args(["sh", "-c"]).args(args);
         unshare
     };
     let up = "ip link set lo up";
-    let allowed = own(&[up]).stderr(Stdio::null()).status();
+    let allowed = unshared_shell(&[up]).stderr(Stdio::null()).status();
     if !allowed.is_ok_and(|status| status.success()) {
         return None;
     }
-    let mut inside = own(&[&format!("{up} && exec \"$@\""), "sh"]);
+    let mut inside = unshared_shell(&[&format!("{up} && exec \"$@\""), "sh"]);
     inside.arg(command.get_program()).args(command.get_args());
     for (name, value) in command.get_envs() {
         match value {
@@ -106,8 +106,8 @@ pub fn in_own_network(command: &Command) -> Option<Command> {
             None => inside.env_remove(name),
         };
     }
-    if let Some(folder) = command.get_current_dir() {
-        inside.current_dir(folder);
+    if let Some(directory) = command.get_current_dir() {
+        inside.current_dir(directory);
     }
     Some(inside)
 }
@@ -117,10 +117,10 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::cluster::process::wait_for_end;
+    use crate::cluster::process::wait_for_exit;
 
     #[test]
-    fn a_network_of_ones_own_has_all_ports_free() -> Result<()> {
+    fn network_namespace_can_bind_port_taken_on_host() -> Result<()> {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         let port = listener.local_addr()?.port().to_string();
         let mut listen = Command::new("python3");
@@ -128,57 +128,59 @@ mod tests {
             "import os, socket; socket.create_server(('127.0.0.1', int(os.environ['PORT'])))";
         listen.args(["-c", bind]).env("PORT", port);
         assert!(!listen.stderr(Stdio::null()).status()?.success());
-        if let Some(mut inside) = in_own_network(&listen) {
+        if let Some(mut inside) = in_network_namespace(&listen) {
             assert!(inside.status()?.success());
         }
         Ok(())
     }
 
     #[test]
-    fn a_network_of_ones_own_brings_no_removed_variable_back() -> Result<()> {
-        let mut lacks = Command::new("sh");
-        lacks.args(["-c", "test -z \"$HOME\""]).env_remove("HOME");
-        let mut command = in_own_network(&lacks).unwrap_or(lacks);
+    fn network_namespace_keeps_variables_removed() -> Result<()> {
+        let mut without_home = Command::new("sh");
+        without_home
+            .args(["-c", "test -z \"$HOME\""])
+            .env_remove("HOME");
+        let mut command = in_network_namespace(&without_home).unwrap_or(without_home);
         assert!(command.status()?.success());
         Ok(())
     }
 
-    fn start_in(target: &Path, script: &str) -> Result<Beside> {
+    fn start_in(target: &Path, script: &str) -> Result<BackgroundJob> {
         let repository = Repository {
             root: target.to_path_buf(),
             binaries: target.join("release"),
         };
-        let mut shell = idle(&repository, "sh");
-        Beside::start(&repository, "sh", shell.args(["-c", script]))
+        let mut shell = idle_priority(&repository, "sh");
+        BackgroundJob::start(&repository, "sh", shell.args(["-c", script]))
     }
 
     #[test]
-    fn what_is_given_up_leaves_no_process_behind() -> Result<()> {
+    fn abort_kills_descendants() -> Result<()> {
         let target = tempfile::tempdir()?;
         let pipe = target.path().join("pid");
-        crate::run::visibly(Command::new("mkfifo").arg(&pipe))?;
+        crate::run::execute(Command::new("mkfifo").arg(&pipe))?;
         let script = "(sleep 60 & echo $! >pid; wait) & wait";
-        let mut beside = start_in(target.path(), script)?;
+        let mut job = start_in(target.path(), script)?;
         let pid = fs::read_to_string(pipe)?.trim().parse()?;
-        let grandchild = Record::of(pid).context("it has ended by itself")?;
-        assert!(beside.give_up()?);
-        assert_eq!(wait_for_end(&[grandchild], Duration::from_secs(20)), []);
+        let grandchild = ProcessIdentity::from_pid(pid).context("it has ended by itself")?;
+        assert!(job.abort()?);
+        assert_eq!(wait_for_exit(&[grandchild], Duration::from_secs(20)), []);
         Ok(())
     }
 
     #[test]
-    fn what_has_failed_already_is_not_given_up() -> Result<()> {
+    fn abort_after_exit_keeps_failure() -> Result<()> {
         let target = tempfile::tempdir()?;
-        let mut beside = start_in(target.path(), "false")?;
-        let running = Vec::from_iter(Record::of(i32::try_from(beside.child.id())?));
-        wait_for_end(&running, Duration::from_secs(20));
-        assert!(!beside.give_up()?);
-        assert!(beside.wait().is_err());
+        let mut job = start_in(target.path(), "false")?;
+        let running = Vec::from_iter(ProcessIdentity::from_pid(i32::try_from(job.child.id())?));
+        wait_for_exit(&running, Duration::from_secs(20));
+        assert!(!job.abort()?);
+        assert!(job.wait().is_err());
         Ok(())
     }
 
     #[test]
-    fn what_fails_beside_others_fails() -> Result<()> {
+    fn failed_job_reports_end_of_log() -> Result<()> {
         let target = tempfile::tempdir()?;
         let start = |script: &str| start_in(target.path(), script);
         assert!(start("true")?.finish().is_ok());

@@ -16,76 +16,76 @@ use nix::unistd::Pid;
 
 use crate::cluster::interrupt::Interrupt;
 use crate::cluster::nodes::{Cluster, Node};
-use crate::cluster::process::Started;
+use crate::cluster::process::NodeProcess;
 use crate::cluster::{health, ports, proof};
 use crate::repository::Repository;
 use crate::run;
 
 /// A cluster that starts proves itself within the deadlines of the command, which are shorter.
-const STARTED: Duration = Duration::from_secs(180);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
 /// For what takes a moment.
-const SOON: Duration = Duration::from_secs(20);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Checks it all.
 pub fn check(repository: &Repository) -> Result<()> {
     repository.build()?;
-    let tried = Tried {
+    let test = ClusterCommandTest {
         repository,
         data: repository.target().join("cluster"),
     };
-    let result = tried.all_nodes().and_then(|()| tried.one_node());
+    let result = test.three_nodes().and_then(|()| test.one_node());
     if result.is_err() {
         // Stops any nodes that a failed command has left running.
-        let _ = tried.run(&["down"]);
+        let _ = test.run(&["down"]);
     }
     result?;
-    bare(repository)
+    check_default_config(repository)
 }
 
 /// The command, and the data folder that it is tried with.
-struct Tried<'a> {
+struct ClusterCommandTest<'a> {
     repository: &'a Repository,
     data: PathBuf,
 }
 
-impl Tried<'_> {
-    fn command(&self, words: &[&str]) -> Command {
+impl ClusterCommandTest<'_> {
+    fn command(&self, args: &[&str]) -> Command {
         let xtask = self.repository.binaries.join("xtask");
         let mut command = self.repository.command(xtask);
-        command.arg("cluster").args(words);
+        command.arg("cluster").args(args);
         command.arg("--data-dir").arg(&self.data);
         command
     }
 
-    fn run(&self, words: &[&str]) -> Result<()> {
-        run::visibly(&mut self.command(words))
+    fn run(&self, args: &[&str]) -> Result<()> {
+        run::execute(&mut self.command(args))
     }
 
     /// Three nodes stay until Ctrl-C, while one of them is killed and started again from elsewhere.
-    fn all_nodes(&self) -> Result<()> {
+    fn three_nodes(&self) -> Result<()> {
         self.run(&["--check", "--fresh", "--no-build"])?;
-        self.nothing_runs("--check")?;
+        self.ensure_stopped("--check")?;
         let cluster = Foreground::start(self.command(&["--no-build"]))?;
-        let used = cluster
-            .prints("Ctrl-C stops the nodes", STARTED)
-            .and_then(|()| self.once_more())
+        let result = cluster
+            .wait_for_line("Ctrl-C stops the nodes", STARTUP_TIMEOUT)
+            .and_then(|()| self.second_invocation())
             .and_then(|()| self.run(&["kill", "2"]))
-            .and_then(|()| cluster.prints("node2 ended", SOON))
+            .and_then(|()| cluster.wait_for_line("node2 ended", SHORT_TIMEOUT))
             .and_then(|()| self.run(&["start", "2"]));
         let status = cluster.interrupt()?;
-        used?;
+        result?;
         if !status.success() {
             bail!("cargo xtask cluster ended with {status} after Ctrl-C");
         }
-        self.nothing_runs("Ctrl-C")
+        self.ensure_stopped("Ctrl-C")
     }
 
     /// The command again, while the nodes run already: it starts none, says so, and leaves them running.
-    fn once_more(&self) -> Result<()> {
+    fn second_invocation(&self) -> Result<()> {
         let other = Foreground::start(self.command(&["--no-build"]))?;
-        let said = other.prints("Ctrl-C stops none", STARTED);
+        let printed = other.wait_for_line("Ctrl-C stops none", STARTUP_TIMEOUT);
         other.interrupt()?;
-        said?;
+        printed?;
         let cluster = Cluster::existing(self.repository, self.data.clone())?;
         if cluster.running().len() < cluster.nodes.len() {
             bail!("nodes have ended with a command that did not start them");
@@ -95,10 +95,10 @@ impl Tried<'_> {
 
     fn one_node(&self) -> Result<()> {
         self.run(&["--nodes", "1", "--check", "--fresh", "--no-build"])?;
-        self.nothing_runs("--check")
+        self.ensure_stopped("--check")
     }
 
-    fn nothing_runs(&self, after: &str) -> Result<()> {
+    fn ensure_stopped(&self, after: &str) -> Result<()> {
         let cluster = Cluster::existing(self.repository, self.data.clone())?;
         if let Some((node, record)) = cluster.running().first() {
             bail!(
@@ -137,8 +137,8 @@ impl Foreground {
     }
 
     /// Waits until it has printed a line with this text.
-    fn prints(&self, text: &str, patience: Duration) -> Result<()> {
-        let deadline = Instant::now() + patience;
+    fn wait_for_line(&self, text: &str, timeout: Duration) -> Result<()> {
+        let deadline = Instant::now() + timeout;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let line = self.lines.recv_timeout(left);
@@ -152,29 +152,32 @@ impl Foreground {
 
     /// Ctrl-C; how it ended then.
     fn interrupt(mut self) -> Result<ExitStatus> {
-        end(&mut self.child, Signal::SIGINT)
+        signal_and_wait(&mut self.child, Signal::SIGINT)
     }
 }
 
 /// The server as it is without a configuration: a node of its own on node 1's ports, with its data beside whoever has started it.
-pub(super) fn bare(repository: &Repository) -> Result<()> {
-    let folder = repository.target().join("bare");
-    if folder.exists() {
-        fs::remove_dir_all(&folder)
-            .with_context(|| format!("cannot remove {}", folder.display()))?;
+pub(super) fn check_default_config(repository: &Repository) -> Result<()> {
+    let directory = repository.target().join("bare");
+    if directory.exists() {
+        fs::remove_dir_all(&directory)
+            .with_context(|| format!("cannot remove {}", directory.display()))?;
     }
-    let cluster = Cluster::new(repository, folder, 1)?;
+    let cluster = Cluster::new(repository, directory, 1)?;
     let node = cluster.node(1)?;
     fs::create_dir_all(&node.data)
         .with_context(|| format!("cannot make {}", node.data.display()))?;
-    ports::must_be_free(&[node])?;
+    ports::ensure_free(&[node])?;
     println!("$ cd {} && warren", node.data.display());
-    let mut server = [Started::new(node, start_bare(repository, node)?)];
-    let proven =
+    let mut server = [NodeProcess::new(
+        node,
+        start_without_config(repository, node)?,
+    )];
+    let smoke_test =
         health::wait(&[node], &mut server, &Interrupt::none()).and_then(|()| proof::run(&[node]));
     let [server] = server;
-    let status = end(&mut server.into_child(), Signal::SIGTERM)?;
-    proven?;
+    let status = signal_and_wait(&mut server.into_child(), Signal::SIGTERM)?;
+    smoke_test?;
     if !status.success() {
         bail!("warren ended with {status} after SIGTERM");
     }
@@ -184,7 +187,7 @@ pub(super) fn bare(repository: &Repository) -> Result<()> {
     Ok(())
 }
 
-fn start_bare(repository: &Repository, node: &Node) -> Result<Child> {
+fn start_without_config(repository: &Repository, node: &Node) -> Result<Child> {
     let log = File::create(node.log_file())?;
     Command::new(repository.binaries.join("warren"))
         .current_dir(&node.data)
@@ -196,13 +199,13 @@ fn start_bare(repository: &Repository, node: &Node) -> Result<Child> {
 }
 
 /// Sends a signal and waits for the end, which is enforced when time is up.
-fn end(child: &mut Child, signal: Signal) -> Result<ExitStatus> {
+fn signal_and_wait(child: &mut Child, signal: Signal) -> Result<ExitStatus> {
     if let Some(status) = child.try_wait()? {
         return Ok(status);
     }
     // Uncollected as yet, so that its id is its own.
     kill(Pid::from_raw(i32::try_from(child.id())?), signal).context("cannot signal it")?;
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + SHORT_TIMEOUT;
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(status);
@@ -213,7 +216,7 @@ fn end(child: &mut Child, signal: Signal) -> Result<ExitStatus> {
             bail!(
                 "process {} did not end within {} s of {signal}",
                 child.id(),
-                SOON.as_secs()
+                SHORT_TIMEOUT.as_secs()
             );
         }
         std::thread::sleep(Duration::from_millis(20));

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::packages::{self, Need};
+use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
 
@@ -43,7 +43,7 @@ pub struct Options {
 }
 
 /// The bug that the crash test must find, and what comes of it.
-const PLANTED: (&str, &str) = ("confirm-before-commit", "lost");
+const MUTANT: (&str, &str) = ("confirm-before-commit", "lost");
 
 /// Builds what is needed, and runs the test.
 pub fn run(repository: &Repository, options: &Options) -> Result<()> {
@@ -52,7 +52,7 @@ pub fn run(repository: &Repository, options: &Options) -> Result<()> {
     // Paths on the command line are relative to where the user is, which need not be the checkout's root.
     let built = repository.binaries.join("warren");
     let data = repository.target().join("crash");
-    let mut crash = crash(
+    let mut crash = crash_command(
         repository,
         options.warren.as_ref().unwrap_or(&built),
         options.data_dir.as_ref().unwrap_or(&data),
@@ -76,37 +76,37 @@ pub fn run(repository: &Repository, options: &Options) -> Result<()> {
     if let Some(class) = &options.expect_failure {
         crash.arg(format!("--expect-failure={class}"));
     }
-    run::visibly(&mut crash)
+    run::execute(&mut crash)
 }
 
 /// Runs the test against a server that loses what it confirms when its node is killed, and succeeds if and only if the test says so.
-pub fn finds_a_planted_bug(repository: &Repository) -> Result<()> {
-    let (bug, class) = PLANTED;
+pub fn check_detects_mutant(repository: &Repository) -> Result<()> {
+    let (mutant, class) = MUTANT;
     repository.build()?;
-    let planted = repository.build_tested("warren-with-planted-bugs")?;
-    let mut crash = crash(repository, &planted, &repository.target().join("crash"))?;
+    let server = repository.build_test_binary("warren-with-planted-bugs")?;
+    let mut crash = crash_command(repository, &server, &repository.target().join("crash"))?;
     crash
-        .env("WARREN_PLANTED_BUG", bug)
+        .env("WARREN_PLANTED_BUG", mutant)
         .args(["--minutes", "0.7", "--kinds", "kill", "--interval", "1.5"])
         .arg(format!("--expect-failure={class}"));
-    run::visibly(&mut crash)
+    run::execute(&mut crash)
 }
 
 /// The test against this server, with its data there.
-fn crash(repository: &Repository, warren: &Path, data: &Path) -> Result<Command> {
+fn crash_command(repository: &Repository, warren: &Path, data: &Path) -> Result<Command> {
     packages::ensure(&[
-        Need::program("ip", "iproute2", "ip, for the nodes' networks"),
-        Need::program("unshare", "util-linux", "unshare, for the nodes' networks"),
+        Requirement::program("ip", "iproute2", "ip, for the nodes' networks"),
+        Requirement::program("unshare", "util-linux", "unshare, for the nodes' networks"),
     ])?;
-    let folder = repository.cluster_config().join("certificates");
+    let directory = repository.cluster_config().join("certificates");
     let names: Vec<String> = (1..=3).map(|number| format!("node{number}")).collect();
-    warren_certificates::ensure(&folder, &names, &[])?;
+    warren_certificates::ensure(&directory, &names, &[])?;
     let mut crash = Command::new(repository.binaries.join("warren-crash"));
     crash
         .arg("--warren")
         .arg(warren)
         .arg("--certificates")
-        .arg(folder)
+        .arg(directory)
         .arg("--data-dir")
         .arg(data);
     Ok(crash)

@@ -24,7 +24,7 @@ use clap::ValueEnum;
 
 use crate::repository::Repository;
 use crate::run;
-use beside::Beside;
+use beside::BackgroundJob;
 pub use rules::pure_packages;
 
 /// Options of `test`.
@@ -106,16 +106,16 @@ const QUICK: [Step; 6] = [
     Step::Pure,
 ];
 /// This ends before anything runs side by side: cargo lets one build at a time into a folder.
-const FIRST: [Step; 1] = [Step::Programs];
+const BEFORE_CONCURRENT: [Step; 1] = [Step::Programs];
 /// Steps in front, and those that begin beside them on the processor time that they leave, under
 /// the name of their log. The simulator begins late, so that a broken promise need not wait for it.
-const SIDE_BY_SIDE: [(&[Step], &str, &[Step]); 2] = [
+const CONCURRENT_STAGES: [(&[Step], &str, &[Step]); 2] = [
     (&[Step::Released], "compiler", &[Step::Compile]),
-    (&WAITING, "simulator", &[Step::Simulate, Step::Fresh]),
+    (&MOSTLY_IDLE, "simulator", &[Step::Simulate, Step::Fresh]),
 ];
 /// Tests of real processes, which wait much of the time, and what needs the ports or is compiled
 /// meanwhile.
-const WAITING: [Step; 7] = [
+const MOSTLY_IDLE: [Step; 7] = [
     Step::Blackbox,
     Step::Cluster,
     Step::Crash,
@@ -125,23 +125,23 @@ const WAITING: [Step; 7] = [
     Step::Install,
 ];
 /// Even work of the lowest priority triples latencies where processors share a core.
-const LAST: [Step; 1] = [Step::Timed];
+const AFTER_CONCURRENT: [Step; 1] = [Step::Timed];
 
 impl Step {
-    fn run(self, repository: &Repository, arguments: &Arguments, limit: Limit) -> Result<()> {
-        let cargo = |words: &[&str]| run::visibly(&mut repository.compiler(words)?);
+    fn run(self, repository: &Repository, arguments: &Arguments, limit: TimeBudget) -> Result<()> {
+        let cargo = |args: &[&str]| run::execute(&mut repository.compiler(args)?);
         match self {
             Self::Quick => QUICK
                 .iter()
                 .try_for_each(|step| step.run(repository, arguments, limit)),
-            Self::Fmt => run::visibly(&mut repository.cargo(&["fmt", "--all", "--check"])),
+            Self::Fmt => run::execute(&mut repository.cargo(&["fmt", "--all", "--check"])),
             Self::Rules => rules::check(repository),
             Self::Python => python::lint(repository),
             Self::Web => web::lint(repository),
             Self::Clippy => {
                 let lints = "clippy --workspace --all-targets -- -D warnings";
                 cargo(&lints.split(' ').collect::<Vec<_>>())?;
-                fuzz_targets(repository)
+                check_fuzz_targets(repository)
             }
             Self::Pure => cargo(
                 &[
@@ -154,15 +154,15 @@ impl Step {
             Self::Unit => repository.test(&["--tests"]),
             Self::Doc => repository.test(&["--doc"]),
             Self::Released => released::check(repository),
-            Self::Programs => blackbox::lapin(repository).map(drop),
-            Self::Simulate => simulations::fixed(repository, limit),
+            Self::Programs => blackbox::build_lapin_client(repository).map(drop),
+            Self::Simulate => simulations::run_fixed_seeds(repository, limit),
             Self::Cluster => cluster::check(repository),
             Self::Timed => blackbox::run(repository, &["--part", "timed"].map(String::from)),
             Self::Blackbox => blackbox::run(repository, &arguments.pytest),
             Self::Crash => crash::run(repository, &arguments.crash),
-            Self::CrashFinds => crash::finds_a_planted_bug(repository),
+            Self::CrashFinds => crash::check_detects_mutant(repository),
             Self::Install => install::check(repository),
-            Self::Fresh => simulations::fresh(repository, limit),
+            Self::Fresh => simulations::run_fresh_seeds(repository, limit),
         }
     }
 
@@ -175,9 +175,9 @@ impl Step {
 
 /// When all steps should have ended.
 #[derive(Debug, Clone, Copy)]
-struct Limit(Option<Instant>);
+struct TimeBudget(Option<Instant>);
 
-impl Limit {
+impl TimeBudget {
     fn within(minutes: Option<u16>) -> Self {
         Self(minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * u64::from(minutes))))
     }
@@ -192,32 +192,32 @@ impl Limit {
 }
 
 /// Checks the fuzz targets, which are no part of the workspace: without the fuzzer, which takes a C++ compiler and a nightly Rust.
-fn fuzz_targets(repository: &Repository) -> Result<()> {
+fn check_fuzz_targets(repository: &Repository) -> Result<()> {
     let mut check = repository.compiler(&["check", "--no-default-features"])?;
     check
         .args(["--manifest-path", "crates/protocol/fuzz/Cargo.toml"])
         .arg("--target-dir")
         .arg(repository.target().join("fuzz"));
-    run::visibly(&mut check)
+    run::execute(&mut check)
 }
 
 /// Runs the steps; fails at the first that fails, or with `--keep-going` at the end.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let repository = Repository::find()?;
-    let mut checks = Checks {
+    let mut checks = StepRunner {
         repository: &repository,
         arguments,
         xtask: std::env::current_exe().context("cannot tell where xtask itself is")?,
-        limit: Limit::within(arguments.limit),
-        times: Vec::new(),
+        limit: TimeBudget::within(arguments.limit),
+        summary: Vec::new(),
         failures: Vec::new(),
     };
     if arguments.steps.is_empty() {
-        checks.all()?;
+        checks.run_all()?;
     } else {
-        checks.steps(&arguments.steps);
+        checks.run_steps(&arguments.steps);
     }
-    println!("\n{}", checks.times.join("\n"));
+    println!("\n{}", checks.summary.join("\n"));
     if !checks.failures.is_empty() {
         bail!("failed: {}", checks.failures.join(", "));
     }
@@ -225,79 +225,82 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 /// Steps under way, and what came of those that have ended.
-struct Checks<'a> {
+struct StepRunner<'a> {
     repository: &'a Repository,
     arguments: &'a Arguments,
     /// This program's path, from before a build has replaced its file.
     xtask: PathBuf,
-    limit: Limit,
-    times: Vec<String>,
+    limit: TimeBudget,
+    summary: Vec<String>,
     failures: Vec<String>,
 }
 
-impl Checks<'_> {
+impl StepRunner<'_> {
     /// All steps, those that compute beside those that wait.
-    fn all(&mut self) -> Result<()> {
-        self.steps(&QUICK);
-        self.steps(&FIRST);
-        let mut begun = Vec::new();
-        let result = SIDE_BY_SIDE.iter().try_for_each(|(front, name, beside)| {
-            if !self.is_over() {
-                begun.push((name, self.beside(name, beside)?));
-            }
-            self.steps(front);
-            anyhow::Ok(())
-        });
-        for (name, mut beside) in begun {
-            if self.is_over() && beside.give_up()? {
-                self.times.push(line(name, beside.took(), "given up"));
+    fn run_all(&mut self) -> Result<()> {
+        self.run_steps(&QUICK);
+        self.run_steps(&BEFORE_CONCURRENT);
+        let mut background_jobs = Vec::new();
+        let result = CONCURRENT_STAGES
+            .iter()
+            .try_for_each(|(foreground, name, background)| {
+                if !self.should_stop() {
+                    background_jobs.push((name, self.start_in_background(name, background)?));
+                }
+                self.run_steps(foreground);
+                anyhow::Ok(())
+            });
+        for (name, mut job) in background_jobs {
+            if self.should_stop() && job.abort()? {
+                self.summary
+                    .push(summary_line(name, job.duration(), "given up"));
                 continue;
             }
             // A failure stays at the end of the output, where people look for it.
-            let ended = if self.is_over() {
-                beside.wait()
+            let job_result = if self.should_stop() {
+                job.wait()
             } else {
-                beside.finish()
+                job.finish()
             };
-            self.note(name, beside.took(), ended);
+            self.record_result(name, job.duration(), job_result);
         }
         result?;
-        self.steps(&LAST);
+        self.run_steps(&AFTER_CONCURRENT);
         Ok(())
     }
 
     /// These steps, one after the other.
-    fn steps(&mut self, steps: &[Step]) {
+    fn run_steps(&mut self, steps: &[Step]) {
         for step in steps {
-            if self.is_over() {
+            if self.should_stop() {
                 break;
             }
             println!("\n== {}", step.name());
             let begin = Instant::now();
             let result = step.run(self.repository, self.arguments, self.limit);
-            self.note(&step.name(), begin.elapsed(), result);
+            self.record_result(&step.name(), begin.elapsed(), result);
         }
     }
 
     /// Starts steps that run while others do.
-    fn beside(&self, name: &str, steps: &[Step]) -> Result<Beside> {
-        let mut command = beside::idle(self.repository, &self.xtask);
+    fn start_in_background(&self, name: &str, steps: &[Step]) -> Result<BackgroundJob> {
+        let mut command = beside::idle_priority(self.repository, &self.xtask);
         command.arg("test");
         command.args(steps.iter().map(|step| step.name()));
         if self.arguments.limit.is_some() {
             let left = self.limit.minutes_left(u64::from(u16::MAX));
             command.args(["--limit", &left.to_string()]);
         }
-        Beside::start(self.repository, name, &mut command)
+        BackgroundJob::start(self.repository, name, &mut command)
     }
 
-    fn is_over(&self) -> bool {
+    fn should_stop(&self) -> bool {
         !self.failures.is_empty() && !self.arguments.keep_going
     }
 
-    fn note(&mut self, name: &str, time: Duration, result: Result<()>) {
+    fn record_result(&mut self, name: &str, time: Duration, result: Result<()>) {
         let outcome = if result.is_ok() { "ok" } else { "FAILED" };
-        self.times.push(line(name, time, outcome));
+        self.summary.push(summary_line(name, time, outcome));
         if let Err(error) = result {
             eprintln!("{name}: {error:#}");
             self.failures.push(name.to_owned());
@@ -305,7 +308,7 @@ impl Checks<'_> {
     }
 }
 
-fn line(name: &str, time: Duration, outcome: &str) -> String {
+fn summary_line(name: &str, time: Duration, outcome: &str) -> String {
     format!("{name:11} {:8.1} s  {outcome}", time.as_secs_f64())
 }
 
@@ -314,17 +317,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_no_more_than_wanted() {
-        assert_eq!(Limit::within(None).minutes_left(5), 5);
-        assert_eq!(Limit::within(Some(60)).minutes_left(5), 5);
-        assert_eq!(Limit::within(Some(4)).minutes_left(5), 3, "whole ones");
-        assert_eq!(Limit::within(Some(0)).minutes_left(5), 0);
+    fn minutes_left_is_capped_and_rounded_down() {
+        assert_eq!(TimeBudget::within(None).minutes_left(5), 5);
+        assert_eq!(TimeBudget::within(Some(60)).minutes_left(5), 5);
+        assert_eq!(TimeBudget::within(Some(4)).minutes_left(5), 3, "whole ones");
+        assert_eq!(TimeBudget::within(Some(0)).minutes_left(5), 0);
     }
 
     #[test]
-    fn without_names_every_step_is_run_once() {
-        let side_by_side = SIDE_BY_SIDE.map(|(front, _, beside)| [front, beside].concat());
-        let all = [&QUICK[..], &FIRST, &side_by_side.concat(), &LAST].concat();
+    fn full_run_includes_every_step_once() {
+        let concurrent =
+            CONCURRENT_STAGES.map(|(foreground, _, background)| [foreground, background].concat());
+        let all = [
+            &QUICK[..],
+            &BEFORE_CONCURRENT,
+            &concurrent.concat(),
+            &AFTER_CONCURRENT,
+        ]
+        .concat();
         for step in Step::value_variants() {
             let times = all.iter().filter(|other| *other == step).count();
             assert_eq!(times, usize::from(*step != Step::Quick), "{step:?}");

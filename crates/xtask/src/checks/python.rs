@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use crate::packages::{self, Need};
+use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
 
@@ -16,7 +16,7 @@ pub fn lint(repository: &Repository) -> Result<()> {
     let mut ruff = repository.command(python);
     ruff.args(["-m", "ruff", "check", "--quiet", "--no-cache"]);
     ruff.args(["--config", "tests/ruff.toml", "tests"]);
-    run::visibly(&mut ruff)
+    run::execute(&mut ruff)
 }
 
 /// The virtual environment's Python; made anew when the requirements have changed.
@@ -24,19 +24,19 @@ pub fn environment(repository: &Repository) -> Result<PathBuf> {
     let requirements = repository.root.join("tests/requirements.txt");
     let wanted = fs::read_to_string(&requirements)
         .with_context(|| format!("cannot read {}", requirements.display()))?;
-    let folder = repository.target().join("venv");
+    let directory = repository.target().join("venv");
     let (python, stamp) = (
-        folder.join("bin/python"),
-        folder.join("requirements.installed"),
+        directory.join("bin/python"),
+        directory.join("requirements.installed"),
     );
     if python.is_file() && fs::read_to_string(&stamp).is_ok_and(|installed| installed == wanted) {
         return Ok(python);
     }
-    run::visibly(
+    run::execute(
         repository
             .command(interpreter()?)
             .args(["-m", "venv", "--clear"])
-            .arg(&folder),
+            .arg(&directory),
     )?;
     install(repository, &python, &requirements)?;
     fs::write(&stamp, wanted).with_context(|| format!("cannot write {}", stamp.display()))?;
@@ -46,14 +46,14 @@ pub fn environment(repository: &Repository) -> Result<PathBuf> {
 /// A Python that can make environments. The system's comes first: one that is built on the spot,
 /// as by pyenv, lacks its optimisation by profile and takes a third longer.
 fn interpreter() -> Result<&'static str> {
-    let fit = "import sys, venv, ensurepip; assert sys.version_info >= (3, 11)";
-    let is_fit = |python: &&str| run::quietly(python, &["-c", fit]).is_some();
-    let found = || ["/usr/bin/python3", "python3"].into_iter().find(is_fit);
+    let probe = "import sys, venv, ensurepip; assert sys.version_info >= (3, 11)";
+    let is_usable = |python: &&str| run::capture(python, &["-c", probe]).is_some();
+    let found = || ["/usr/bin/python3", "python3"].into_iter().find(is_usable);
     if let Some(python) = found() {
         return Ok(python);
     }
-    let what = "Python with venv, for the tests";
-    packages::ensure(&[Need::package("python3-venv", what)])?;
+    let purpose = "Python with venv, for the tests";
+    packages::ensure(&[Requirement::package("python3-venv", purpose)])?;
     found().context("there is no Python 3.11 or newer with venv")
 }
 
@@ -69,5 +69,5 @@ fn install(repository: &Repository, python: &Path, requirements: &Path) -> Resul
         "--requirement",
     ])
     .arg(requirements);
-    run::visibly(&mut pip)
+    run::execute(&mut pip)
 }

@@ -20,13 +20,13 @@ pub fn check(repository: &Repository) -> Result<()> {
     repository.build()?;
     let python = python::environment(repository)?;
     let mut pytest = blackbox::pytest(repository, &python, "tests/released");
-    run::visibly(pytest.env("WARREN_RELEASED", &servers))
+    run::execute(pytest.env("WARREN_RELEASED", &servers))
 }
 
 /// The commits of all releases that there are promises of.
-fn releases(folder: &Path) -> Result<Vec<String>> {
+fn releases(directory: &Path) -> Result<Vec<String>> {
     let entries =
-        fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
+        fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
     let paths = entries.flatten().map(|entry| entry.path());
     let releases = paths.filter(|path| path.join("stored.json").is_file());
     let names = releases.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
@@ -41,21 +41,21 @@ fn build_server(repository: &Repository, commit: &str, into: &Path) -> Result<()
         return Ok(());
     }
     let root = repository.root.to_string_lossy();
-    let known = format!("{commit}^{{commit}}");
-    if run::quietly("git", &["-C", &root, "cat-file", "-e", &known]).is_none() {
+    let revision = format!("{commit}^{{commit}}");
+    if run::capture("git", &["-C", &root, "cat-file", "-e", &revision]).is_none() {
         println!("{commit} is not in this checkout's history: no nodes of it are upgraded");
         return Ok(());
     }
     fs::create_dir_all(into).with_context(|| format!("cannot make {}", into.display()))?;
     let checkout = into.join(format!("{commit}.checkout"));
-    let git = |words: &[&str]| run::visibly(repository.command("git").args(words).arg(&checkout));
+    let git = |args: &[&str]| run::execute(repository.command("git").args(args).arg(&checkout));
     if checkout.exists() {
         git(&["worktree", "remove", "--force"])?;
     }
     let mut add = repository.command("git");
     add.args(["worktree", "add", "--quiet", "--detach", "--force"]);
-    run::visibly(add.arg(&checkout).arg(commit))?;
-    let built = repository.build_at(&checkout, "warren")?;
+    run::execute(add.arg(&checkout).arg(commit))?;
+    let built = repository.build_in_checkout(&checkout, "warren")?;
     // Only what is whole gets its name.
     let copy: PathBuf = into.join(format!("{commit}.new"));
     fs::copy(&built, &copy).with_context(|| format!("cannot copy {}", built.display()))?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 
 /// Each room, and the field and method of `Node` that lead into it. A room may use those before it.
-const ROOMS: [(&str, &[&str]); 5] = [
+const LAYERS: [(&str, &[&str]); 5] = [
     ("access", &[]),
     ("sessions", &["node.alarms()", "node.registry()"]),
     ("lanes", &[]),
@@ -15,38 +15,38 @@ const ROOMS: [(&str, &[&str]); 5] = [
 ];
 
 /// Imports that go the wrong way, and additions to `Node`. Tests may put any rooms together.
-pub fn complaints(source: &Path) -> Result<Vec<String>> {
-    let mut complaints = Vec::new();
-    for (rank, (room, _)) in ROOMS.iter().enumerate() {
-        let mut paths = vec![source.join(room)];
+pub fn violations(source: &Path) -> Result<Vec<String>> {
+    let mut violations = Vec::new();
+    for (rank, (layer, _)) in LAYERS.iter().enumerate() {
+        let mut paths = vec![source.join(layer)];
         while let Some(path) = paths.pop() {
-            let cannot = || format!("cannot read {}", path.display());
+            let read_error = || format!("cannot read {}", path.display());
             if path.is_dir() {
-                let entries = fs::read_dir(&path).with_context(cannot)?;
+                let entries = fs::read_dir(&path).with_context(read_error)?;
                 paths.extend(entries.flatten().map(|entry| entry.path()));
             } else if !path.ends_with("tests.rs") {
-                let text = fs::read_to_string(&path).with_context(cannot)?;
-                let above = ROOMS[rank + 1..]
+                let text = fs::read_to_string(&path).with_context(read_error)?;
+                let above = LAYERS[rank + 1..]
                     .iter()
-                    .filter(|(above, ways)| imports(&text, above, ways))
+                    .filter(|(above, accessors)| imports(&text, above, accessors))
                     .map(|(above, _)| above);
                 let file = path.display();
-                complaints.extend(above.map(|above| format!("{file}: {room} imports {above}")));
+                violations.extend(above.map(|above| format!("{file}: {layer} imports {above}")));
                 if text.lines().any(|line| line == "impl Node {") {
-                    complaints.push(format!("{file}: {room} adds methods to Node"));
+                    violations.push(format!("{file}: {layer} adds methods to Node"));
                 }
             }
         }
     }
-    Ok(complaints)
+    Ok(violations)
 }
 
-fn imports(text: &str, room: &str, ways: &[&str]) -> bool {
-    let path = format!("crate::{room}");
+fn imports(text: &str, layer: &str, accessors: &[&str]) -> bool {
+    let path = format!("crate::{layer}");
     text.lines()
         .take_while(|line| *line != "mod tests {")
         .filter(|line| !line.trim_start().starts_with("//"))
-        .any(|line| line.contains(&path) || ways.iter().any(|way| line.contains(way)))
+        .any(|line| line.contains(&path) || accessors.iter().any(|way| line.contains(way)))
 }
 
 #[cfg(test)]
@@ -54,22 +54,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_code_that_reaches_up_is_a_complaint() -> Result<()> {
+    fn only_upward_imports_and_node_impls_are_violations() -> Result<()> {
         let source = tempfile::tempdir()?;
-        for (room, _) in ROOMS {
-            fs::create_dir_all(source.path().join(room).join("deep"))?;
+        for (layer, _) in LAYERS {
+            fs::create_dir_all(source.path().join(layer).join("deep"))?;
         }
         let file = source.path().join("sessions/deep/a.rs");
         let text = "use crate::access::A;\n/// [`crate::shards`]\nuse crate::lanes::B;\nmod tests {\nuse crate::operators;";
         fs::write(&file, text)?;
         let expected = format!("{}: sessions imports lanes", file.display());
-        assert_eq!(complaints(source.path())?, [expected]);
+        assert_eq!(violations(source.path())?, [expected]);
         fs::write(&file, "node.registry();\nself.node.placer.wake();")?;
         let expected = format!("{}: sessions imports shards", file.display());
-        assert_eq!(complaints(source.path())?, [expected]);
+        assert_eq!(violations(source.path())?, [expected]);
         fs::write(&file, "impl Node {\n}")?;
         let expected = format!("{}: sessions adds methods to Node", file.display());
-        assert_eq!(complaints(source.path())?, [expected]);
+        assert_eq!(violations(source.path())?, [expected]);
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::repository::Repository;
 
 /// Direct arrows of the layout, lower crates first.
-const ARROWS: &[(&str, &[&str])] = &[
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-protocol", &[]),
     ("warren-model", &["warren-protocol"]),
     ("warren-session", &["warren-model"]),
@@ -118,13 +118,13 @@ pub fn check(repository: &Repository) -> Result<()> {
     let metadata: Value =
         serde_json::from_slice(&output.stdout).context("cargo metadata printed no JSON")?;
     let dependencies = dependencies(&metadata)?;
-    let mut complaints = complaints(&dependencies);
-    complaints.extend(unlinked_configurations(repository)?);
-    complaints.extend(super::rooms::complaints(
+    let mut violations = violations(&dependencies);
+    violations.extend(check_clippy_links(repository)?);
+    violations.extend(super::rooms::violations(
         &repository.root.join("crates/node/src"),
     )?);
-    if !complaints.is_empty() {
-        bail!("the floor plan is broken:\n  {}", complaints.join("\n  "));
+    if !violations.is_empty() {
+        bail!("the floor plan is broken:\n  {}", violations.join("\n  "));
     }
     println!(
         "{} dependencies follow the arrows; {} pure crates share {PURE_CLIPPY}",
@@ -140,7 +140,7 @@ struct Dependency {
     from: String,
     to: String,
     /// Whether it is a crate of the workspace.
-    ours: bool,
+    in_workspace: bool,
     /// Whether only tests use it.
     dev: bool,
 }
@@ -168,12 +168,12 @@ fn dependencies(metadata: &Value) -> Result<Vec<Dependency>> {
             found.push(Dependency {
                 from: text(package, "name"),
                 to: text(dependency, "name"),
-                ours: dependency.get("path").is_some_and(Value::is_string),
+                in_workspace: dependency.get("path").is_some_and(Value::is_string),
                 dev: text(dependency, "kind") == "dev",
             });
         }
         let name = text(package, "name");
-        if !ARROWS.iter().any(|(from, _)| *from == name) {
+        if !ALLOWED_DEPENDENCIES.iter().any(|(from, _)| *from == name) {
             bail!(
                 "the crate {name} has no place in the floor plan; give it one in crates/xtask/src/checks/rules.rs"
             );
@@ -182,76 +182,76 @@ fn dependencies(metadata: &Value) -> Result<Vec<Dependency>> {
     Ok(found)
 }
 
-fn complaints(dependencies: &[Dependency]) -> Vec<String> {
-    let mut complaints = Vec::new();
+fn violations(dependencies: &[Dependency]) -> Vec<String> {
+    let mut violations = Vec::new();
     for Dependency {
         from,
         to,
-        ours,
+        in_workspace,
         dev,
     } in dependencies
     {
-        let allowed = match (ours, dev) {
+        let allowed = match (in_workspace, dev) {
             // Tests may use what is beside or above, but not what is built on the crate itself.
-            (true, true) => !below(to).contains(from.as_str()),
-            (true, false) => below(from).contains(to.as_str()),
+            (true, true) => !transitive_dependencies(to).contains(from.as_str()),
+            (true, false) => transitive_dependencies(from).contains(to.as_str()),
             (false, true) => true,
             (false, false) => {
                 !PURE.contains(&from.as_str()) || PURE_DEPENDENCIES.contains(&to.as_str())
             }
         };
-        if !allowed && *ours {
-            complaints.push(format!("{from} -> {to}: no such arrow in the layout"));
+        if !allowed && *in_workspace {
+            violations.push(format!("{from} -> {to}: no such arrow in the layout"));
         } else if !allowed {
-            complaints.push(format!("{from} -> {to}: {from} is pure; if {to} is too, add it to PURE_DEPENDENCIES in crates/xtask/src/checks/rules.rs"));
+            violations.push(format!("{from} -> {to}: {from} is pure; if {to} is too, add it to PURE_DEPENDENCIES in crates/xtask/src/checks/rules.rs"));
         }
     }
-    complaints
+    violations
 }
 
 /// All crates that `name` may depend on.
-fn below(name: &str) -> BTreeSet<&'static str> {
-    let direct = ARROWS
+fn transitive_dependencies(name: &str) -> BTreeSet<&'static str> {
+    let direct = ALLOWED_DEPENDENCIES
         .iter()
         .find(|(from, _)| *from == name)
         .map(|(_, to)| *to)
         .unwrap_or_default();
     direct
         .iter()
-        .flat_map(|to| std::iter::once(*to).chain(below(to)))
+        .flat_map(|to| std::iter::once(*to).chain(transitive_dependencies(to)))
         .collect()
 }
 
-fn unlinked_configurations(repository: &Repository) -> Result<Vec<String>> {
+fn check_clippy_links(repository: &Repository) -> Result<Vec<String>> {
     let shared = fs::read_to_string(repository.root.join(PURE_CLIPPY))
         .with_context(|| format!("cannot read {PURE_CLIPPY}"))?;
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for name in PURE {
         let path = format!("crates/{}/clippy.toml", name.trim_start_matches("warren-"));
         if !fs::read_to_string(repository.root.join(&path)).is_ok_and(|own| own == shared) {
-            complaints.push(format!(
+            violations.push(format!(
                 "{path} is not a link to {PURE_CLIPPY}, which keeps {name} pure"
             ));
         }
     }
-    Ok(complaints)
+    Ok(violations)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn dependency(from: &str, to: &str, ours: bool, dev: bool) -> Dependency {
+    fn dependency(from: &str, to: &str, in_workspace: bool, dev: bool) -> Dependency {
         Dependency {
             from: from.to_owned(),
             to: to.to_owned(),
-            ours,
+            in_workspace,
             dev,
         }
     }
 
     #[test]
-    fn arrows_reach_down_and_never_sideways_or_up() {
+    fn only_dependencies_on_lower_layers_are_allowed() {
         let good = [
             ("warren-session", "warren-protocol"),
             ("warren-node", "warren-routing"),
@@ -259,7 +259,7 @@ mod tests {
         ];
         for (from, to) in good {
             assert_eq!(
-                complaints(&[dependency(from, to, true, false)]),
+                violations(&[dependency(from, to, true, false)]),
                 Vec::<String>::new()
             );
         }
@@ -271,30 +271,30 @@ mod tests {
         ];
         for (from, to) in bad {
             assert_eq!(
-                complaints(&[dependency(from, to, true, false)]),
+                violations(&[dependency(from, to, true, false)]),
                 [format!("{from} -> {to}: no such arrow in the layout")]
             );
         }
     }
 
     #[test]
-    fn tests_may_look_sideways_but_not_up() {
+    fn dev_dependencies_may_use_siblings_but_not_dependents() {
         assert!(
-            complaints(&[dependency("warren-session", "warren-routing", true, true)]).is_empty()
+            violations(&[dependency("warren-session", "warren-routing", true, true)]).is_empty()
         );
         assert_eq!(
-            complaints(&[dependency("warren-routing", "warren-node", true, true)]).len(),
+            violations(&[dependency("warren-routing", "warren-node", true, true)]).len(),
             1
         );
     }
 
     #[test]
     fn pure_crates_use_only_pure_dependencies() {
-        assert!(complaints(&[dependency("warren-queue", "bytes", false, false)]).is_empty());
-        assert!(complaints(&[dependency("warren-node", "tokio", false, false)]).is_empty());
-        assert!(complaints(&[dependency("warren-queue", "proptest", false, true)]).is_empty());
+        assert!(violations(&[dependency("warren-queue", "bytes", false, false)]).is_empty());
+        assert!(violations(&[dependency("warren-node", "tokio", false, false)]).is_empty());
+        assert!(violations(&[dependency("warren-queue", "proptest", false, true)]).is_empty());
         assert_eq!(
-            complaints(&[dependency("warren-queue", "tokio", false, false)]).len(),
+            violations(&[dependency("warren-queue", "tokio", false, false)]).len(),
             1
         );
     }
@@ -310,8 +310,8 @@ mod tests {
             dependency("warren-model", "proptest", false, true),
         ];
         assert_eq!(dependencies(&metadata)?, expected);
-        let stranger = serde_json::json!({"packages": [{"name": "stranger", "dependencies": []}]});
-        assert!(dependencies(&stranger).is_err());
+        let unlisted = serde_json::json!({"packages": [{"name": "stranger", "dependencies": []}]});
+        assert!(dependencies(&unlisted).is_err());
         Ok(())
     }
 }

@@ -5,32 +5,32 @@
 
 use anyhow::Result;
 
-use super::Limit;
+use super::TimeBudget;
 use crate::repository::Repository;
 use crate::simulate::simulate;
 
 /// Real minutes of fresh seeds.
 const FRESH_MINUTES: u64 = 2;
 /// Planted bugs: seeds that are known to find them are run first, so that each takes seconds.
-const FEW_BUGS: &str = "6";
+const MUTANT_SAMPLE_SIZE: &str = "6";
 /// So many must be left for planted bugs to be looked for at all.
-const BUGS_NEED_MINUTES: u64 = 2;
+const MUTANTS_MIN_MINUTES: u64 = 2;
 
 /// Seeds that are run always beside those that once failed: short ones.
 const FIRST_SEEDS: [&str; 5] = ["run", "--first", "6000000", "--seeds", "100"];
 
 /// The first short seeds, and those that once failed, as far as the limit allows.
-pub fn fixed(repository: &Repository, limit: Limit) -> Result<()> {
+pub fn run_fixed_seeds(repository: &Repository, limit: TimeBudget) -> Result<()> {
     repository.test_simulator()?;
-    for words in [&FIRST_SEEDS[..], &["pinned"]] {
+    for args in [&FIRST_SEEDS[..], &["pinned"]] {
         let minutes = limit.minutes_left(u16::MAX.into()).max(1).to_string();
-        simulate(repository, &[words, &["--limit", &minutes]].concat())?;
+        simulate(repository, &[args, &["--limit", &minutes]].concat())?;
     }
     Ok(())
 }
 
 /// Fresh seeds, and planted bugs, as far as the limit allows. They are samples of what never ends: on a slow machine they are fewer, and the output says so.
-pub fn fresh(repository: &Repository, limit: Limit) -> Result<()> {
+pub fn run_fresh_seeds(repository: &Repository, limit: TimeBudget) -> Result<()> {
     let minutes = limit.minutes_left(FRESH_MINUTES);
     println!("fresh seeds, for {minutes} of {FRESH_MINUTES} minutes");
     if minutes > 0 {
@@ -38,12 +38,12 @@ pub fn fresh(repository: &Repository, limit: Limit) -> Result<()> {
     }
     // They have no shorter limit of their own, which would pass while others have the processor.
     let left = limit.minutes_left(u16::MAX.into());
-    if left < BUGS_NEED_MINUTES {
+    if left < MUTANTS_MIN_MINUTES {
         println!("no planted bugs, for lack of time; `cargo xtask test fresh` looks for them");
         return Ok(());
     }
     println!("a few planted bugs");
-    let few = ["mutants", "--short", "--few", FEW_BUGS];
+    let few = ["mutants", "--short", "--few", MUTANT_SAMPLE_SIZE];
     simulate(
         repository,
         &[&few[..], &["--limit", &left.to_string()]].concat(),

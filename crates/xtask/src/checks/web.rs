@@ -2,17 +2,21 @@
 
 use anyhow::Result;
 
-use crate::packages::{self, Need};
+use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
 
 /// Installs the locked versions of the tools, and runs them.
 pub fn lint(repository: &Repository) -> Result<()> {
-    packages::ensure(&[Need::program("npm", "npm", "npm, to check the web page")])?;
-    let npm = |words: &[&str]| {
+    packages::ensure(&[Requirement::program(
+        "npm",
+        "npm",
+        "npm, to check the web page",
+    )])?;
+    let npm = |args: &[&str]| {
         let mut npm = repository.command("npm");
         npm.current_dir(repository.root.join("crates/management"));
-        run::visibly(npm.args(words))
+        run::execute(npm.args(args))
     };
     npm(&["ci", "--ignore-scripts", "--no-audit", "--no-fund"])?;
     npm(&["run", "--silent", "check"])

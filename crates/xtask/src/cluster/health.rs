@@ -9,30 +9,34 @@ use serde_json::Value;
 
 use super::interrupt::Interrupt;
 use super::nodes::Node;
-use super::process::{Started, log_tail};
+use super::process::{NodeProcess, log_tail};
 
 /// A first start makes the cluster, elects leaders and may share two cores with a build.
-const DEADLINE: Duration = Duration::from_secs(90);
-const REQUEST: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(50);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often an unchanged reason is said again.
-const REMINDER: Duration = Duration::from_secs(10);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Waits until every node says that it routes. Fails with the end of the log when one of `children` ends, or when time is up.
-pub fn wait(nodes: &[&Node], children: &mut [Started], interrupt: &Interrupt) -> Result<()> {
+pub fn wait(nodes: &[&Node], children: &mut [NodeProcess], interrupt: &Interrupt) -> Result<()> {
     let begin = Instant::now();
-    let mut said: Vec<Option<(String, Instant)>> = nodes.iter().map(|_| None).collect();
+    let mut last_printed: Vec<Option<(String, Instant)>> = nodes.iter().map(|_| None).collect();
     let mut ready = vec![false; nodes.len()];
     loop {
         interrupt.check()?;
-        for ((node, said), ready) in nodes.iter().zip(&mut said).zip(&mut ready) {
+        for ((node, last_printed), ready) in nodes.iter().zip(&mut last_printed).zip(&mut ready) {
             if *ready {
                 continue;
             }
             let child = children
                 .iter_mut()
                 .find(|child| child.number == node.number);
-            if let Some(status) = child.map(Started::ended).transpose()?.flatten() {
+            if let Some(status) = child
+                .map(NodeProcess::take_exit_status)
+                .transpose()?
+                .flatten()
+            {
                 bail!(
                     "{} ended ({status}); the end of {}:\n{}",
                     node.name,
@@ -40,7 +44,7 @@ pub fn wait(nodes: &[&Node], children: &mut [Started], interrupt: &Interrupt) ->
                     log_tail(node)
                 );
             }
-            match state(node) {
+            match check_health(node) {
                 Ok(()) => {
                     *ready = true;
                     println!(
@@ -50,12 +54,12 @@ pub fn wait(nodes: &[&Node], children: &mut [Started], interrupt: &Interrupt) ->
                     );
                 }
                 Err(reason) => {
-                    let new = said
-                        .as_ref()
-                        .is_none_or(|(last, at)| *last != reason || at.elapsed() > REMINDER);
-                    if new {
+                    let should_print = last_printed.as_ref().is_none_or(|(last, at)| {
+                        *last != reason || at.elapsed() > REMINDER_INTERVAL
+                    });
+                    if should_print {
                         println!("{} does not route yet: {reason}", node.name);
-                        *said = Some((reason, Instant::now()));
+                        *last_printed = Some((reason, Instant::now()));
                     }
                 }
             }
@@ -63,7 +67,7 @@ pub fn wait(nodes: &[&Node], children: &mut [Started], interrupt: &Interrupt) ->
         if ready.iter().all(|ready| *ready) {
             return Ok(());
         }
-        if begin.elapsed() > DEADLINE {
+        if begin.elapsed() > STARTUP_TIMEOUT {
             let late: Vec<&&Node> = nodes
                 .iter()
                 .zip(&ready)
@@ -82,14 +86,14 @@ pub fn wait(nodes: &[&Node], children: &mut [Started], interrupt: &Interrupt) ->
                 .collect();
             bail!(
                 "not all nodes route within {} s; {tails}",
-                DEADLINE.as_secs()
+                STARTUP_TIMEOUT.as_secs()
             );
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn state(node: &Node) -> Result<(), String> {
+fn check_health(node: &Node) -> Result<(), String> {
     match get(node.http, "/api/health") {
         Ok((200, _)) => Ok(()),
         Ok((status, body)) => {
@@ -107,7 +111,7 @@ fn reason(body: &str) -> Option<String> {
 /// Status and body of a `GET` as guest.
 pub fn get(http: SocketAddr, path: &str) -> Result<(u16, String)> {
     let agent: ureq::Agent = ureq::Agent::config_builder()
-        .timeout_global(Some(REQUEST))
+        .timeout_global(Some(REQUEST_TIMEOUT))
         .http_status_as_error(false)
         .proxy(None)
         .build()
@@ -128,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nodes_reason_is_shown() {
+    fn reason_is_extracted_from_health_response() {
         assert_eq!(
             reason(r#"{"status":"failed","reason":"no leader"}"#),
             Some("no leader".to_owned())

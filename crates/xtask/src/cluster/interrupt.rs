@@ -28,14 +28,14 @@ impl Interrupt {
     }
 
     /// Whether a signal has come since.
-    pub fn came(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
     /// An error if a signal has come since.
     pub fn check(&self) -> Result<()> {
-        if self.came() {
-            return Err(crate::run::Stop::error(EX_INTERRUPTED, "interrupted"));
+        if self.is_set() {
+            return Err(crate::run::ExitError::error(EX_INTERRUPTED, "interrupted"));
         }
         Ok(())
     }

@@ -21,13 +21,13 @@ use clap::Subcommand;
 use nix::sys::signal::Signal;
 
 use crate::repository::Repository;
-use crate::run::{EX_UNAVAILABLE, Stop};
+use crate::run::{EX_UNAVAILABLE, ExitError};
 use interrupt::Interrupt;
-use nodes::{Cluster, Node, USUAL_DATA};
-use process::Record;
+use nodes::{Cluster, DEFAULT_DATA_DIR, Node};
+use process::ProcessIdentity;
 
 /// How long a node may take to end after SIGTERM.
-const GRACE: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options of `cluster`.
 #[derive(Debug, clap::Args)]
@@ -64,25 +64,25 @@ enum Action {
     /// Kill a node the hard way (SIGKILL).
     Kill {
         /// The node, as 2 or node2.
-        #[arg(value_parser = number)]
+        #[arg(value_parser = parse_node_number)]
         node: usize,
     },
     /// Stop a node in order (SIGTERM).
     Stop {
         /// The node, as 2 or node2.
-        #[arg(value_parser = number)]
+        #[arg(value_parser = parse_node_number)]
         node: usize,
     },
     /// Start a node again, without building, and wait until it routes.
     Start {
         /// The node, as 2 or node2.
-        #[arg(value_parser = number)]
+        #[arg(value_parser = parse_node_number)]
         node: usize,
     },
 }
 
 /// A node's number, by itself or in its name.
-fn number(text: &str) -> Result<usize, String> {
+fn parse_node_number(text: &str) -> Result<usize, String> {
     let digits = text.strip_prefix("node").unwrap_or(text);
     digits
         .parse()
@@ -93,9 +93,9 @@ fn number(text: &str) -> Result<usize, String> {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let repository = Repository::find()?;
     let data = match &arguments.data_dir {
-        Some(folder) => std::path::absolute(folder)
-            .with_context(|| format!("unusable data folder {}", folder.display()))?,
-        None => repository.root.join(USUAL_DATA),
+        Some(directory) => std::path::absolute(directory)
+            .with_context(|| format!("unusable data folder {}", directory.display()))?,
+        None => repository.root.join(DEFAULT_DATA_DIR),
     };
     match &arguments.action {
         None => up(
@@ -107,14 +107,14 @@ pub fn run(arguments: &Arguments) -> Result<()> {
                 if arguments.nodes == "1" { 1 } else { 3 },
             )?,
         ),
-        Some(action) => act(&repository, action, &Cluster::existing(&repository, data)?),
+        Some(action) => run_action(&repository, action, &Cluster::existing(&repository, data)?),
     }
 }
 
-fn act(repository: &Repository, action: &Action, cluster: &Cluster) -> Result<()> {
+fn run_action(repository: &Repository, action: &Action, cluster: &Cluster) -> Result<()> {
     match action {
         Action::Down => {
-            let running: Vec<(&Node, Record)> = cluster.running();
+            let running: Vec<(&Node, ProcessIdentity)> = cluster.running();
             if running.is_empty() {
                 println!(
                     "no node of {} runs; --data-dir names another cluster's folder",
@@ -125,32 +125,32 @@ fn act(repository: &Repository, action: &Action, cluster: &Cluster) -> Result<()
         }
         Action::Kill { node } => {
             let node = cluster.node(*node)?;
-            let record = recorded(node)?;
+            let record = running_process(node)?;
             record.signal(Signal::SIGKILL)?;
-            process::wait_for_end(&[record], GRACE);
+            process::wait_for_exit(&[record], SHUTDOWN_TIMEOUT);
             println!("{} killed (was process {})", node.name, record.pid);
             Ok(())
         }
         Action::Stop { node } => {
             let node = cluster.node(*node)?;
-            stop(vec![(node, recorded(node)?)])
+            stop(vec![(node, running_process(node)?)])
         }
         Action::Start { node } => {
             let node = cluster.node(*node)?;
-            if let Some(record) = node.record() {
+            if let Some(record) = node.process() {
                 println!("{} already runs (process {})", node.name, record.pid);
                 return Ok(());
             }
-            certificates(repository, cluster)?;
+            ensure_certificates(repository, cluster)?;
             let interrupt = Interrupt::watch()?;
-            ports::must_be_free(&[node])?;
+            ports::ensure_free(&[node])?;
             let mut child = process::start(repository, node)?;
             health::wait(&[node], std::slice::from_mut(&mut child), &interrupt)
         }
     }
 }
 
-fn recorded(node: &Node) -> Result<Record> {
+fn running_process(node: &Node) -> Result<ProcessIdentity> {
     let text = || {
         format!(
             "{} does not run, as far as {} says",
@@ -158,8 +158,8 @@ fn recorded(node: &Node) -> Result<Record> {
             node.pid_file().display()
         )
     };
-    node.record()
-        .ok_or_else(|| Stop::error(EX_UNAVAILABLE, text()))
+    node.process()
+        .ok_or_else(|| ExitError::error(EX_UNAVAILABLE, text()))
 }
 
 fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Result<()> {
@@ -167,7 +167,7 @@ fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Resul
         repository.build()?;
     }
     cluster.prepare(arguments.fresh)?;
-    certificates(repository, &cluster)?;
+    ensure_certificates(repository, &cluster)?;
 
     let running = cluster.running();
     for (node, record) in &running {
@@ -178,7 +178,7 @@ fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Resul
         .iter()
         .filter(|node| !running.iter().any(|(other, _)| other.number == node.number))
         .collect();
-    ports::must_be_free(&starting)?;
+    ports::ensure_free(&starting)?;
     let interrupt = Interrupt::watch()?;
     let mut children = Vec::new();
     let result =
@@ -186,12 +186,12 @@ fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Resul
             if arguments.check {
                 return Ok(());
             }
-            show(repository, &cluster);
+            print_endpoints(repository, &cluster);
             if arguments.detach {
                 return Ok(());
             }
-            println!("\n{}", at_the_end(&cluster, starting.len()));
-            stay(&cluster, &mut children, &interrupt)
+            println!("\n{}", ctrl_c_hint(&cluster, starting.len()));
+            wait_for_interrupt(&cluster, &mut children, &interrupt)
         });
     if arguments.detach && result.is_ok() {
         println!(
@@ -203,14 +203,14 @@ fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Resul
     // Also those of them that were killed and started again from elsewhere since.
     let ours = starting
         .iter()
-        .filter_map(|node| Some((*node, node.record()?)))
+        .filter_map(|node| Some((*node, node.process()?)))
         .collect();
     let stopped = stop(ours);
     result.and(stopped)
 }
 
 /// The effect of Ctrl-C on the nodes, of which so many were started here.
-fn at_the_end(cluster: &Cluster, started: usize) -> String {
+fn ctrl_c_hint(cluster: &Cluster, started: usize) -> String {
     match started {
         0 => format!(
             "No node was started here, and Ctrl-C stops none; `{}` stops all.",
@@ -220,12 +220,12 @@ fn at_the_end(cluster: &Cluster, started: usize) -> String {
     }
 }
 
-fn certificates(repository: &Repository, cluster: &Cluster) -> Result<()> {
-    let folder = repository.cluster_config().join("certificates");
+fn ensure_certificates(repository: &Repository, cluster: &Cluster) -> Result<()> {
+    let directory = repository.cluster_config().join("certificates");
     let names: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
-    let made = warren_certificates::ensure(&folder, &names, &[])?;
+    let made = warren_certificates::ensure(&directory, &names, &[])?;
     if !made.names.is_empty() {
-        println!("made development certificates in {}", folder.display());
+        println!("made development certificates in {}", directory.display());
     }
     Ok(())
 }
@@ -234,7 +234,7 @@ fn bring_up(
     repository: &Repository,
     cluster: &Cluster,
     starting: &[&Node],
-    children: &mut Vec<process::Started>,
+    children: &mut Vec<process::NodeProcess>,
     interrupt: &Interrupt,
 ) -> Result<()> {
     for node in starting {
@@ -245,7 +245,7 @@ fn bring_up(
     proof::run(&all)
 }
 
-fn show(repository: &Repository, cluster: &Cluster) {
+fn print_endpoints(repository: &Repository, cluster: &Cluster) {
     println!("\nThe cluster is ready; user guest, password guest:");
     for node in &cluster.nodes {
         println!(
@@ -263,10 +263,14 @@ fn show(repository: &Repository, cluster: &Cluster) {
 }
 
 /// Until Ctrl-C. A node that ends meanwhile is said, and left: killing nodes is what such a cluster is for.
-fn stay(cluster: &Cluster, children: &mut [process::Started], interrupt: &Interrupt) -> Result<()> {
-    while !interrupt.came() {
+fn wait_for_interrupt(
+    cluster: &Cluster,
+    children: &mut [process::NodeProcess],
+    interrupt: &Interrupt,
+) -> Result<()> {
+    while !interrupt.is_set() {
         for child in children.iter_mut() {
-            if let Some(status) = child.ended()? {
+            if let Some(status) = child.take_exit_status()? {
                 println!(
                     "{} ended ({status}); `{}` starts it again",
                     child.name,
@@ -281,25 +285,25 @@ fn stay(cluster: &Cluster, children: &mut [process::Started], interrupt: &Interr
 }
 
 /// SIGTERM to all at once, then SIGKILL to those that do not end in time.
-fn stop(nodes: Vec<(&Node, Record)>) -> Result<()> {
+fn stop(nodes: Vec<(&Node, ProcessIdentity)>) -> Result<()> {
     for (_, record) in &nodes {
         record.signal(Signal::SIGTERM)?;
     }
-    let records: Vec<Record> = nodes.iter().map(|(_, record)| *record).collect();
-    let left = process::wait_for_end(&records, GRACE);
+    let records: Vec<ProcessIdentity> = nodes.iter().map(|(_, record)| *record).collect();
+    let left = process::wait_for_exit(&records, SHUTDOWN_TIMEOUT);
     for (node, record) in &nodes {
         if left.contains(record) {
             println!(
                 "{} did not end within {} s of SIGTERM; killing it",
                 node.name,
-                GRACE.as_secs()
+                SHUTDOWN_TIMEOUT.as_secs()
             );
             record.signal(Signal::SIGKILL)?;
         } else {
             println!("{} stopped", node.name);
         }
     }
-    if !process::wait_for_end(&left, GRACE).is_empty() {
+    if !process::wait_for_exit(&left, SHUTDOWN_TIMEOUT).is_empty() {
         bail!("a killed node still runs; it may hang in the kernel");
     }
     Ok(())
@@ -310,11 +314,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_named_by_number_or_name() {
-        assert_eq!([number("2"), number("node2")], [Ok(2), Ok(2)]);
+    fn node_argument_accepts_number_or_name() {
+        assert_eq!(
+            [parse_node_number("2"), parse_node_number("node2")],
+            [Ok(2), Ok(2)]
+        );
         for wrong in ["node", "nodes2", "two", ""] {
-            let why = number(wrong).err().unwrap_or_default();
-            assert!(why.contains("2 or node2"), "{wrong}: {why}");
+            let error = parse_node_number(wrong).err().unwrap_or_default();
+            assert!(error.contains("2 or node2"), "{wrong}: {error}");
         }
     }
 }

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::process::Record;
+use super::process::ProcessIdentity;
 use crate::repository::Repository;
-use crate::run::{EX_DATA, EX_USAGE, Stop};
+use crate::run::{EX_DATA, EX_USAGE, ExitError};
 
 /// One node as its configuration file has it.
 #[derive(Debug)]
@@ -37,14 +37,14 @@ pub struct Node {
 }
 
 /// Where clusters keep what they have, in the checkout, unless told otherwise.
-pub const USUAL_DATA: &str = "warren-data";
+pub const DEFAULT_DATA_DIR: &str = "warren-data";
 
 /// All nodes of one data folder.
 pub struct Cluster {
     /// The data folder.
     pub data: PathBuf,
-    /// Whether that is another than [`USUAL_DATA`], so that each command has to name it.
-    elsewhere: bool,
+    /// Whether that is another than [`DEFAULT_DATA_DIR`], so that each command has to name it.
+    has_custom_data_dir: bool,
     /// The nodes in order.
     pub nodes: Vec<Node>,
 }
@@ -68,21 +68,21 @@ impl Cluster {
         };
         Ok(Self {
             nodes: (1..=size).map(node).collect::<Result<_>>()?,
-            elsewhere: data != repository.root.join(USUAL_DATA),
+            has_custom_data_dir: data != repository.root.join(DEFAULT_DATA_DIR),
             data,
         })
     }
 
     /// The cluster whose data is in `data`.
     pub fn existing(repository: &Repository, data: PathBuf) -> Result<Self> {
-        let size = layout(&data).unwrap_or(3);
+        let size = read_cluster_size(&data).unwrap_or(3);
         Self::new(repository, data, size)
     }
 
     /// The command that its user types for `action`, such as `down`, on this cluster.
     pub fn command(&self, action: &str) -> String {
         let mut command = format!("cargo xtask cluster {action}");
-        if self.elsewhere {
+        if self.has_custom_data_dir {
             command += &format!(" --data-dir {}", self.data.display());
         }
         command
@@ -91,14 +91,14 @@ impl Cluster {
     /// Makes the data folder ready: empty of an earlier cluster if `fresh`, and never holding two different clusters.
     pub fn prepare(&self, fresh: bool) -> Result<()> {
         let shown = self.data.display();
-        let found = layout(&self.data);
+        let found = read_cluster_size(&self.data);
         if found.is_none()
             && fs::read_dir(&self.data).is_ok_and(|mut entries| entries.next().is_some())
         {
             let text = format!(
                 "{shown} is not empty and holds no cluster of this program; give another --data-dir, or empty it"
             );
-            return Err(Stop::error(EX_DATA, text));
+            return Err(ExitError::error(EX_DATA, text));
         }
         if fresh {
             self.wipe()?;
@@ -106,7 +106,7 @@ impl Cluster {
             let text = format!(
                 "{shown} holds a cluster of {found}; give --nodes {found}, another --data-dir, or --fresh to remove it"
             );
-            return Err(Stop::error(EX_DATA, text));
+            return Err(ExitError::error(EX_DATA, text));
         }
         for node in &self.nodes {
             fs::create_dir_all(&node.data)
@@ -118,19 +118,19 @@ impl Cluster {
 
     fn wipe(&self) -> Result<()> {
         for number in 1..=3 {
-            let folder = self.data.join(format!("node{number}"));
-            if let Some(record) = Record::load(&folder.join("pid")) {
+            let directory = self.data.join(format!("node{number}"));
+            if let Some(record) = ProcessIdentity::load(&directory.join("pid")) {
                 let text = format!(
                     "node{number} runs on {} (process {}); stop it with `{}` first",
-                    folder.display(),
+                    directory.display(),
                     record.pid,
                     self.command("down")
                 );
-                return Err(Stop::error(EX_DATA, text));
+                return Err(ExitError::error(EX_DATA, text));
             }
-            if folder.exists() {
-                fs::remove_dir_all(&folder)
-                    .with_context(|| format!("cannot remove {}", folder.display()))?;
+            if directory.exists() {
+                fs::remove_dir_all(&directory)
+                    .with_context(|| format!("cannot remove {}", directory.display()))?;
             }
         }
         Ok(())
@@ -139,7 +139,7 @@ impl Cluster {
     /// The node with this number.
     pub fn node(&self, number: usize) -> Result<&Node> {
         let missing = || {
-            Stop::error(
+            ExitError::error(
                 EX_USAGE,
                 format!(
                     "there is no node {number}: the cluster has nodes 1 to {}",
@@ -154,15 +154,15 @@ impl Cluster {
     }
 
     /// The nodes that run, by their records.
-    pub fn running(&self) -> Vec<(&Node, Record)> {
+    pub fn running(&self) -> Vec<(&Node, ProcessIdentity)> {
         self.nodes
             .iter()
-            .filter_map(|node| Some((node, node.record()?)))
+            .filter_map(|node| Some((node, node.process()?)))
             .collect()
     }
 }
 
-fn layout(data: &Path) -> Option<usize> {
+fn read_cluster_size(data: &Path) -> Option<usize> {
     fs::read_to_string(data.join("layout"))
         .ok()?
         .trim()
@@ -178,21 +178,22 @@ impl Node {
         let table: toml::Table = text
             .parse()
             .with_context(|| format!("cannot understand {shown}"))?;
-        let word = |section: &str, key: &str| match table
+        let setting = |section: &str, key: &str| match table
             .get(section)
             .and_then(|section| section.get(key)?.as_str())
         {
-            Some(word) => Ok(word.to_owned()),
+            Some(value) => Ok(value.to_owned()),
             None => bail!("{shown} has no text for {key} in [{section}]"),
         };
         let address = |section: &str| {
-            let word = word(section, "listen")?;
-            word.parse::<SocketAddr>()
-                .with_context(|| format!("{shown}: listen in [{section}] is no address: {word}"))
+            let value = setting(section, "listen")?;
+            value
+                .parse::<SocketAddr>()
+                .with_context(|| format!("{shown}: listen in [{section}] is no address: {value}"))
         };
         Ok(Self {
             number,
-            name: word("node", "name")?,
+            name: setting("node", "name")?,
             config: config.to_path_buf(),
             data: data.join(format!("node{number}")),
             amqp: address("amqp")?,
@@ -212,8 +213,8 @@ impl Node {
     }
 
     /// Its process, if it runs.
-    pub fn record(&self) -> Option<Record> {
-        Record::load(&self.pid_file())
+    pub fn process(&self) -> Option<ProcessIdentity> {
+        ProcessIdentity::load(&self.pid_file())
     }
 }
 
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shipped_configuration_names_distinct_loopback_addresses_and_its_peers() {
+    fn sample_configuration_has_distinct_loopback_addresses_and_matching_peers() {
         for size in [1, 3] {
             let cluster = Cluster::new(&repository(), PathBuf::from("data"), size).unwrap();
             let mut addresses: Vec<SocketAddr> = cluster
@@ -277,17 +278,17 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_never_holds_two_clusters() {
-        let folder = tempfile::tempdir().unwrap();
+    fn different_cluster_size_requires_fresh() {
+        let directory = tempfile::tempdir().unwrap();
         let cluster =
-            |size| Cluster::new(&repository(), folder.path().to_path_buf(), size).unwrap();
+            |size| Cluster::new(&repository(), directory.path().to_path_buf(), size).unwrap();
         cluster(3).prepare(false).unwrap();
-        fs::write(folder.path().join("node3/left"), "").unwrap();
+        fs::write(directory.path().join("node3/left"), "").unwrap();
         assert_eq!(exit_code(&cluster(1).prepare(false).unwrap_err()), EX_DATA);
         cluster(1).prepare(true).unwrap();
-        assert!(!folder.path().join("node3").exists());
+        assert!(!directory.path().join("node3").exists());
         assert_eq!(
-            Cluster::existing(&repository(), folder.path().to_path_buf())
+            Cluster::existing(&repository(), directory.path().to_path_buf())
                 .unwrap()
                 .nodes
                 .len(),
@@ -296,15 +297,15 @@ mod tests {
     }
 
     #[test]
-    fn a_command_names_the_folder_where_it_has_to() {
+    fn suggested_command_includes_custom_data_dir() {
         let repository = repository();
         let command = |data| {
             Cluster::new(&repository, data, 3)
                 .unwrap()
                 .command("start 2")
         };
-        let usual = repository.root.join("warren-data");
-        assert_eq!(command(usual), "cargo xtask cluster start 2");
+        let default_dir = repository.root.join("warren-data");
+        assert_eq!(command(default_dir), "cargo xtask cluster start 2");
         assert_eq!(
             command(PathBuf::from("/srv/other")),
             "cargo xtask cluster start 2 --data-dir /srv/other"
@@ -312,20 +313,20 @@ mod tests {
     }
 
     #[test]
-    fn a_strangers_folder_is_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("node1")).unwrap();
-        let cluster = Cluster::new(&repository(), folder.path().to_path_buf(), 3).unwrap();
+    fn unrelated_directory_is_not_wiped() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("node1")).unwrap();
+        let cluster = Cluster::new(&repository(), directory.path().to_path_buf(), 3).unwrap();
         assert_eq!(exit_code(&cluster.prepare(true).unwrap_err()), EX_DATA);
-        assert!(folder.path().join("node1").exists());
+        assert!(directory.path().join("node1").exists());
     }
 
     #[test]
-    fn a_folder_in_use_is_not_wiped() {
-        let folder = tempfile::tempdir().unwrap();
-        let cluster = Cluster::new(&repository(), folder.path().to_path_buf(), 3).unwrap();
+    fn directory_of_running_node_is_not_wiped() {
+        let directory = tempfile::tempdir().unwrap();
+        let cluster = Cluster::new(&repository(), directory.path().to_path_buf(), 3).unwrap();
         cluster.prepare(false).unwrap();
-        let own = Record::of(i32::try_from(std::process::id()).unwrap()).unwrap();
+        let own = ProcessIdentity::from_pid(i32::try_from(std::process::id()).unwrap()).unwrap();
         own.save(&cluster.nodes[0].pid_file()).unwrap();
         assert!(
             cluster

@@ -8,23 +8,23 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::nodes::Node;
-use crate::run::{EX_UNAVAILABLE, Stop};
+use crate::run::{EX_UNAVAILABLE, ExitError};
 
 /// How long ports may still be held by a node that has just been killed: a process counts as ended when its first thread has, before the others have let go of its sockets.
-const LET_GO: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An error that names the first port that stays taken, and by whom as far as that can be seen.
-pub fn must_be_free(nodes: &[&Node]) -> Result<()> {
-    let until = Instant::now() + LET_GO;
+pub fn ensure_free(nodes: &[&Node]) -> Result<()> {
+    let until = Instant::now() + RELEASE_TIMEOUT;
     loop {
-        match are_free(nodes) {
+        match check_free(nodes) {
             Err(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(50)),
-            verdict => return verdict,
+            result => return result,
         }
     }
 }
 
-fn are_free(nodes: &[&Node]) -> Result<()> {
+fn check_free(nodes: &[&Node]) -> Result<()> {
     for node in nodes {
         let tcp = |address: SocketAddr| TcpListener::bind(address).map(drop);
         let ports = [
@@ -37,10 +37,10 @@ fn are_free(nodes: &[&Node]) -> Result<()> {
                 UdpSocket::bind(node.cluster).map(drop),
             ),
         ];
-        for (what, address, protocol, bound) in ports {
+        for (listener, address, protocol, bound) in ports {
             let Err(error) = bound else { continue };
-            let why = if error.kind() == ErrorKind::AddrInUse {
-                let holder = holder(address.port(), protocol);
+            let cause = if error.kind() == ErrorKind::AddrInUse {
+                let holder = owning_process(address.port(), protocol);
                 format!(
                     "is taken by {}",
                     holder.as_deref().unwrap_or("another program")
@@ -49,18 +49,18 @@ fn are_free(nodes: &[&Node]) -> Result<()> {
                 format!("cannot be used: {error}")
             };
             let text = format!(
-                "{}'s {what} address {address} ({protocol}) {why}; end that program, or change {}",
+                "{}'s {listener} address {address} ({protocol}) {cause}; end that program, or change {}",
                 node.name,
                 node.config.display()
             );
-            return Err(Stop::error(EX_UNAVAILABLE, text));
+            return Err(ExitError::error(EX_UNAVAILABLE, text));
         }
     }
     Ok(())
 }
 
 /// The process that listens on a port, as far as `/proc` shows it to this user.
-fn holder(port: u16, protocol: &str) -> Option<String> {
+fn owning_process(port: u16, protocol: &str) -> Option<String> {
     let tables = [
         format!("/proc/net/{protocol}"),
         format!("/proc/net/{protocol}6"),
@@ -82,14 +82,14 @@ fn holder(port: u16, protocol: &str) -> Option<String> {
             .into_iter()
             .flatten()
             .flatten();
-        let has = |link: std::path::PathBuf| {
+        let is_socket = |link: std::path::PathBuf| {
             sockets
                 .iter()
                 .any(|inode| link.to_string_lossy() == format!("socket:[{inode}]"))
         };
         if files
             .filter_map(|file| fs::read_link(file.path()).ok())
-            .any(has)
+            .any(is_socket)
         {
             let line = fs::read(process.path().join("cmdline")).unwrap_or_default();
             let line = String::from_utf8_lossy(&line).replace('\0', " ");
@@ -111,11 +111,12 @@ fn inodes(table: &str, port: u16, protocol: &str) -> Vec<String> {
         .lines()
         .skip(1)
         .map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let ours = rows.filter(|fields| {
+    let matching = rows.filter(|fields| {
         fields.get(1).is_some_and(|local| local.ends_with(&wanted))
             && (protocol == "udp" || fields.get(3).is_some_and(|state| *state == LISTEN))
     });
-    ours.filter_map(|fields| fields.get(9).map(ToString::to_string))
+    matching
+        .filter_map(|fields| fields.get(9).map(ToString::to_string))
         .collect()
 }
 
@@ -126,18 +127,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_has_a_port_is_named() {
+    fn busy_port_reports_owning_process() {
         let own = format!("process {} (", std::process::id());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let found = holder(listener.local_addr().unwrap().port(), "tcp").unwrap();
+        let found = owning_process(listener.local_addr().unwrap().port(), "tcp").unwrap();
         assert!(found.starts_with(&own), "{found}");
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let found = holder(socket.local_addr().unwrap().port(), "udp").unwrap();
+        let found = owning_process(socket.local_addr().unwrap().port(), "udp").unwrap();
         assert!(found.starts_with(&own), "{found}");
     }
 
     #[test]
-    fn a_taken_port_stops_the_start_and_a_free_one_does_not() {
+    fn ensure_free_fails_only_while_port_stays_busy() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let taken = listener.local_addr().unwrap();
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
@@ -150,19 +151,19 @@ mod tests {
             http: any,
             cluster: any,
         };
-        let text = must_be_free(&[&node(taken)]).unwrap_err().to_string();
+        let text = ensure_free(&[&node(taken)]).unwrap_err().to_string();
         assert!(
             text.starts_with(&format!(
                 "node1's AMQP address {taken} (tcp) is taken by process "
             )),
             "{text}"
         );
-        assert!(must_be_free(&[&node(any)]).is_ok());
-        let letting_go = std::thread::spawn(move || {
+        assert!(ensure_free(&[&node(any)]).is_ok());
+        let releaser = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(300));
             drop(listener);
         });
-        assert!(must_be_free(&[&node(taken)]).is_ok(), "it is let go of");
-        letting_go.join().unwrap();
+        assert!(ensure_free(&[&node(taken)]).is_ok(), "it is let go of");
+        releaser.join().unwrap();
     }
 }

@@ -15,20 +15,20 @@ use nix::unistd::Pid;
 
 use super::nodes::Node;
 use crate::repository::Repository;
-use crate::run::{EX_UNAVAILABLE, Stop};
+use crate::run::{EX_UNAVAILABLE, ExitError};
 
 /// A process that is known again after this program has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Record {
+pub struct ProcessIdentity {
     /// The process id.
     pub pid: i32,
     /// When it started, in the kernel's ticks since boot.
     started: u64,
 }
 
-impl Record {
+impl ProcessIdentity {
     /// The process that now has this id, unless it has ended and only waits to be collected.
-    pub fn of(pid: i32) -> Option<Self> {
+    pub fn from_pid(pid: i32) -> Option<Self> {
         let started = start_time(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)?;
         Some(Self { pid, started })
     }
@@ -41,7 +41,7 @@ impl Record {
             pid: lines.next()?.parse().ok()?,
             started: lines.next()?.parse().ok()?,
         };
-        record.runs().then_some(record)
+        record.is_running().then_some(record)
     }
 
     /// Writes it down.
@@ -51,13 +51,13 @@ impl Record {
     }
 
     /// Whether the very same process still runs.
-    pub fn runs(&self) -> bool {
-        Self::of(self.pid) == Some(*self)
+    pub fn is_running(&self) -> bool {
+        Self::from_pid(self.pid) == Some(*self)
     }
 
     /// Sends a signal, unless it has ended.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        if !self.runs() {
+        if !self.is_running() {
             return Ok(());
         }
         match kill(Pid::from_raw(self.pid), signal) {
@@ -75,9 +75,9 @@ impl Record {
         self.signal(Signal::SIGSTOP)?;
         let processes = fs::read_dir("/proc").context("cannot list the processes")?;
         let pids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        let children = pids.filter(|pid| parent_of(*pid) == Some(self.pid) && self.runs());
+        let children = pids.filter(|pid| parent_of(*pid) == Some(self.pid) && self.is_running());
         let killed = children
-            .filter_map(Self::of)
+            .filter_map(Self::from_pid)
             .try_for_each(|child| child.kill_with_descendants());
         self.signal(Signal::SIGKILL).and(killed)
     }
@@ -106,10 +106,14 @@ fn fields_after_name(stat: &str) -> Option<Vec<&str>> {
 }
 
 /// Waits until all have ended or time is up; returns those that still run.
-pub fn wait_for_end(records: &[Record], patience: Duration) -> Vec<Record> {
-    let deadline = Instant::now() + patience;
+pub fn wait_for_exit(records: &[ProcessIdentity], timeout: Duration) -> Vec<ProcessIdentity> {
+    let deadline = Instant::now() + timeout;
     loop {
-        let left: Vec<Record> = records.iter().copied().filter(Record::runs).collect();
+        let left: Vec<ProcessIdentity> = records
+            .iter()
+            .copied()
+            .filter(ProcessIdentity::is_running)
+            .collect();
         if left.is_empty() || Instant::now() >= deadline {
             return left;
         }
@@ -118,23 +122,23 @@ pub fn wait_for_end(records: &[Record], patience: Duration) -> Vec<Record> {
 }
 
 /// A node that this very program has started.
-pub struct Started {
+pub struct NodeProcess {
     /// The node's name.
     pub name: String,
     /// The node's number.
     pub number: usize,
     child: Child,
-    said: bool,
+    exit_reported: bool,
 }
 
-impl Started {
+impl NodeProcess {
     /// A process that this program has just started as this node.
     pub fn new(node: &Node, child: Child) -> Self {
         Self {
             name: node.name.clone(),
             number: node.number,
             child,
-            said: false,
+            exit_reported: false,
         }
     }
 
@@ -144,28 +148,28 @@ impl Started {
     }
 
     /// How it ended, once: `None` while it runs and after it has been said.
-    pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
-        if self.said {
+    pub fn take_exit_status(&mut self) -> Result<Option<ExitStatus>> {
+        if self.exit_reported {
             return Ok(None);
         }
         let status = self
             .child
             .try_wait()
             .with_context(|| format!("cannot tell whether {} runs", self.name))?;
-        self.said = status.is_some();
+        self.exit_reported = status.is_some();
         Ok(status)
     }
 }
 
 /// Starts a node, in a process group of its own so that Ctrl-C reaches this program alone, and records it.
-pub fn start(repository: &Repository, node: &Node) -> Result<Started> {
+pub fn start(repository: &Repository, node: &Node) -> Result<NodeProcess> {
     let binary = repository.binaries.join("warren");
     if !binary.is_file() {
         let text = format!(
             "{} is not there; build it: cargo build --release -p warren -p warrenctl",
             binary.display()
         );
-        return Err(Stop::error(EX_UNAVAILABLE, text));
+        return Err(ExitError::error(EX_UNAVAILABLE, text));
     }
     fs::create_dir_all(&node.data)
         .with_context(|| format!("cannot make {}", node.data.display()))?;
@@ -192,7 +196,7 @@ pub fn start(repository: &Repository, node: &Node) -> Result<Started> {
     // Uncollected until `ended` asks, so its id cannot have passed to another process.
     let recorded = i32::try_from(child.id())
         .ok()
-        .and_then(Record::of)
+        .and_then(ProcessIdentity::from_pid)
         .map(|record| (record, record.save(&node.pid_file())));
     if let Some((record, saved)) = recorded {
         if let Err(error) = saved {
@@ -202,7 +206,7 @@ pub fn start(repository: &Repository, node: &Node) -> Result<Started> {
         }
         println!("{} starts as process {}", node.name, record.pid);
     }
-    Ok(Started::new(node, child))
+    Ok(NodeProcess::new(node, child))
 }
 
 /// The last lines of a node's log.
@@ -227,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_start_time_is_found_behind_any_name_and_zombies_do_not_run() {
+    fn start_time_handles_odd_names_and_zombies() {
         let stat = |state: &str| {
             format!("7 (a ) b) {state} 1 7 7 0 -1 4194304 1 0 0 0 0 0 0 0 20 0 1 0 4242 0 0")
         };
@@ -236,22 +240,25 @@ mod tests {
     }
 
     #[test]
-    fn only_the_very_process_is_signalled() {
+    fn process_with_reused_pid_is_not_signalled() {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
-        let record = Record::of(i32::try_from(child.id()).unwrap()).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let other = Record {
+        let record = ProcessIdentity::from_pid(i32::try_from(child.id()).unwrap()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let other = ProcessIdentity {
             started: record.started + 1,
             ..record
         };
-        other.save(&folder.path().join("pid")).unwrap();
-        assert_eq!(Record::load(&folder.path().join("pid")), None);
+        other.save(&directory.path().join("pid")).unwrap();
+        assert_eq!(ProcessIdentity::load(&directory.path().join("pid")), None);
         other.signal(Signal::SIGKILL).unwrap();
-        assert!(record.runs());
-        record.save(&folder.path().join("pid")).unwrap();
-        assert_eq!(Record::load(&folder.path().join("pid")), Some(record));
+        assert!(record.is_running());
+        record.save(&directory.path().join("pid")).unwrap();
+        assert_eq!(
+            ProcessIdentity::load(&directory.path().join("pid")),
+            Some(record)
+        );
         record.signal(Signal::SIGKILL).unwrap();
-        assert_eq!(wait_for_end(&[record], Duration::from_secs(10)), []);
+        assert_eq!(wait_for_exit(&[record], Duration::from_secs(10)), []);
         child.wait().unwrap();
     }
 }

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
-use warren_client::{Answer, Connection, Event, Login, request};
+use warren_client::{Connection, Event, Login, ReplyMethod, request};
 use warren_protocol::Table;
 
 use super::health;
 use super::nodes::Node;
 
 const KEY: &str = "proof";
-const ANSWER_DEADLINE: Duration = Duration::from_secs(15);
-const DIGEST_DEADLINE: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Proves it, printing each step with its time.
 pub fn run(nodes: &[&Node]) -> Result<()> {
@@ -23,31 +23,31 @@ pub fn run(nodes: &[&Node]) -> Result<()> {
         let [only] = nodes else {
             bail!("there is no node to prove anything with")
         };
-        return prove(only, only, only, nodes);
+        return run_on_nodes(only, only, only, nodes);
     };
-    prove(first, nodes.get(1).copied().unwrap_or(last), last, nodes)
+    run_on_nodes(first, nodes.get(1).copied().unwrap_or(last), last, nodes)
 }
 
-fn prove(declarer: &Node, publisher: &Node, consumer: &Node, all: &[&Node]) -> Result<()> {
+fn run_on_nodes(declarer: &Node, publisher: &Node, consumer: &Node, all: &[&Node]) -> Result<()> {
     println!("\nproof of the main job:");
     let unique = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_nanos();
     let name = format!("xtask.proof.{}.{unique}", std::process::id());
-    let mut declaring = connect(declarer).with_context(|| through("connect", declarer))?;
-    let carried = carry(&mut declaring, &name, declarer, publisher, consumer);
+    let mut declaring = connect(declarer).with_context(|| error_context("connect", declarer))?;
+    let delivered = round_trip(&mut declaring, &name, declarer, publisher, consumer);
     // After a failure the channel may be gone, and the failure says more than what follows from it.
     let removed = remove(&mut declaring, &name);
-    carried?;
+    delivered?;
     removed.context("the proof's exchange and queue cannot be removed")?;
     declaring
         .close()
-        .with_context(|| through("close", declarer))?;
-    digests(all)
+        .with_context(|| error_context("close", declarer))?;
+    compare_digests(all)
 }
 
-fn carry(
+fn round_trip(
     declaring: &mut Connection,
     name: &str,
     declarer: &Node,
@@ -59,19 +59,19 @@ fn carry(
         println!("  {text} in {:.1} ms", begin.elapsed().as_secs_f64() * 1e3);
         begin = Instant::now();
     };
-    declare(declaring, name).with_context(|| through("declare", declarer))?;
+    declare(declaring, name).with_context(|| error_context("declare", declarer))?;
     step(format!(
         "declared an exchange, a queue and a binding through {}",
         declarer.name
     ));
 
-    publish(publisher, name).with_context(|| through("publish", publisher))?;
+    publish(publisher, name).with_context(|| error_context("publish", publisher))?;
     step(format!(
         "published through {}, and had it confirmed",
         publisher.name
     ));
 
-    let body = receive(consumer, name).with_context(|| through("consume", consumer))?;
+    let body = receive(consumer, name).with_context(|| error_context("consume", consumer))?;
     if body != name.as_bytes() {
         bail!(
             "{} delivered another message than the one published: {}",
@@ -83,12 +83,12 @@ fn carry(
     Ok(())
 }
 
-fn through(verb: &str, node: &Node) -> String {
+fn error_context(verb: &str, node: &Node) -> String {
     format!("cannot {verb} through {} at {}", node.name, node.amqp)
 }
 
 fn connect(node: &Node) -> Result<Connection, warren_client::Error> {
-    Connection::open(node.amqp, Login::guest(), ANSWER_DEADLINE)
+    Connection::open(node.amqp, Login::guest(), RESPONSE_TIMEOUT)
 }
 
 fn declare(declaring: &mut Connection, name: &str) -> Result<()> {
@@ -108,7 +108,7 @@ fn publish(node: &Node, name: &str) -> Result<()> {
     if let Event::Returned(_) = event {
         bail!("it found no queue for the message: its routing table lacks the binding");
     }
-    if !matches!(event, Event::Outcome { refused: false, .. }) {
+    if !matches!(event, Event::Confirm { refused: false, .. }) {
         bail!("it answered the publish with {event:?}");
     }
     Ok(connection.close()?)
@@ -126,7 +126,7 @@ fn receive(node: &Node, queue: &str) -> Result<Vec<u8>> {
     // Not `close`, which would pass over a second delivery of the one message.
     connection.send(&request::frame(request::close()))?;
     let event = connection.event("connection.close-ok")?;
-    if event != Event::Answer(Answer::Other("connection.close-ok")) {
+    if event != Event::Reply(ReplyMethod::Other("connection.close-ok")) {
         bail!("it sent {event:?} instead of connection.close-ok");
     }
     Ok(delivery.body)
@@ -146,24 +146,24 @@ struct Digest {
 }
 
 /// Digests say something only at equal index, so the nodes are asked until they are there together.
-fn digests(nodes: &[&Node]) -> Result<()> {
+fn compare_digests(nodes: &[&Node]) -> Result<()> {
     let begin = Instant::now();
     loop {
         let digests: Vec<Digest> = nodes
             .iter()
-            .map(|node| digest(node))
+            .map(|node| fetch_digest(node))
             .collect::<Result<_>>()?;
-        if let Some((index, digest)) = agreed(&digests)? {
+        if let Some((index, digest)) = common_digest(&digests)? {
             println!(
                 "  routing tables are equal on all {} at applied index {index}: digest {digest}",
                 nodes.len()
             );
             return Ok(());
         }
-        if begin.elapsed() > DIGEST_DEADLINE {
+        if begin.elapsed() > DIGEST_TIMEOUT {
             bail!(
                 "the nodes are not at the same applied index within {} s: {digests:?}",
-                DIGEST_DEADLINE.as_secs()
+                DIGEST_TIMEOUT.as_secs()
             );
         }
         std::thread::sleep(Duration::from_millis(20));
@@ -171,7 +171,7 @@ fn digests(nodes: &[&Node]) -> Result<()> {
 }
 
 /// Index and digest if all are equal, `None` if the indices are not yet, an error if two differ at the same index.
-fn agreed(digests: &[Digest]) -> Result<Option<(u64, String)>> {
+fn common_digest(digests: &[Digest]) -> Result<Option<(u64, String)>> {
     for (position, one) in digests.iter().enumerate() {
         for other in digests.iter().skip(position + 1) {
             if one.index == other.index && one.digest != other.digest {
@@ -195,14 +195,14 @@ fn agreed(digests: &[Digest]) -> Result<Option<(u64, String)>> {
         .then(|| (first.index, first.digest.clone())))
 }
 
-fn digest(node: &Node) -> Result<Digest> {
+fn fetch_digest(node: &Node) -> Result<Digest> {
     const PATH: &str = "/api/routing/digest";
     let (status, body) = health::get(node.http, PATH)
         .with_context(|| format!("cannot ask {} for its digest", node.name))?;
-    let answer: Value = serde_json::from_str(&body).unwrap_or_default();
+    let response: Value = serde_json::from_str(&body).unwrap_or_default();
     match (
-        answer.get("applied_index").and_then(Value::as_u64),
-        answer.get("digest").and_then(Value::as_str),
+        response.get("applied_index").and_then(Value::as_u64),
+        response.get("digest").and_then(Value::as_str),
     ) {
         (Some(index), Some(digest)) if status == 200 => Ok(Digest {
             node: node.name.clone(),
@@ -230,11 +230,14 @@ mod tests {
     #[test]
     fn digests_agree_only_at_equal_index() {
         assert_eq!(
-            agreed(&[at("a", 3, "x"), at("b", 3, "x")]).unwrap(),
+            common_digest(&[at("a", 3, "x"), at("b", 3, "x")]).unwrap(),
             Some((3, "x".to_owned()))
         );
-        assert_eq!(agreed(&[at("a", 3, "x"), at("b", 4, "x")]).unwrap(), None);
-        let text = agreed(&[at("a", 3, "x"), at("b", 4, "y"), at("c", 3, "z")])
+        assert_eq!(
+            common_digest(&[at("a", 3, "x"), at("b", 4, "x")]).unwrap(),
+            None
+        );
+        let text = common_digest(&[at("a", 3, "x"), at("b", 4, "y"), at("c", 3, "z")])
             .unwrap_err()
             .to_string();
         assert!(

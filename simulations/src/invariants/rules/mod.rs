@@ -20,31 +20,31 @@ const IN_ORDER_WITHIN: Duration = Duration::from_secs(4);
 
 /// The promises of a rule, beside those of all.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Promise {
-    pub(crate) order: Order,
+pub(crate) struct Guarantees {
+    pub(crate) order: ArrivalOrder,
     /// Messages arrive without a client's help when their time has come.
     pub(crate) is_punctual: bool,
     /// Refused messages are dead-lettered, and no others.
-    pub(crate) refused_die: bool,
+    pub(crate) dead_letters_nacked: bool,
     /// A fault may cost messages, or refuse one that has arrived. Both count only in calm.
     pub(crate) may_lose: bool,
     /// The queue refuses publishes beyond this.
-    pub(crate) limit: Option<Limit>,
+    pub(crate) limit: Option<LengthLimit>,
 }
 
 /// The order in which messages arrive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Order {
+pub(crate) enum ArrivalOrder {
     #[default]
     Any,
     /// By publish, within [`IN_ORDER_WITHIN`].
-    OfDeaths,
+    DeadLetter,
     /// By priority, then by publish.
-    OfQueue,
+    Queue,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Limit {
+pub(crate) enum LengthLimit {
     Messages(usize),
     Bytes(usize),
 }
@@ -54,25 +54,25 @@ pub(crate) enum Limit {
 pub(crate) struct Arrival {
     pub(crate) id: MessageId,
     /// The queue is another than the one that it was published to.
-    pub(crate) is_dead: bool,
+    pub(crate) is_dead_letter: bool,
     pub(crate) redelivered: bool,
 }
 
 #[derive(Debug)]
-struct Sent {
+struct TrackedMessage {
     deadline: Deadline,
     priority: u8,
     /// Confirmed or refused.
-    is_taken: Option<bool>,
+    is_acked: Option<bool>,
 }
 
 /// The messages of one trial, on their way from a publish to their last queue.
 #[derive(Debug, Default)]
-pub struct Rules {
-    promise: Promise,
+pub struct SettingsChecker {
+    guarantees: Guarantees,
     /// An operator keeps messages from arriving.
     pub(crate) is_withheld: bool,
-    sent: BTreeMap<MessageId, Sent>,
+    sent: BTreeMap<MessageId, TrackedMessage>,
     /// Messages, and whether they came as dead letters.
     arrived: BTreeSet<(MessageId, bool)>,
     /// The arrived message that is last in the order.
@@ -81,56 +81,64 @@ pub struct Rules {
     were_ready: Vec<usize>,
 }
 
-impl Rules {
+impl SettingsChecker {
     /// Its name.
     pub const NAME: &str = "queue-rules";
 
-    pub(crate) fn new(promise: Promise) -> Self {
+    pub(crate) fn new(guarantees: Guarantees) -> Self {
         Self {
-            promise,
+            guarantees,
             ..Self::default()
         }
     }
 
     /// A message is published that is to arrive after `span`.
-    pub(crate) fn published(&mut self, id: MessageId, priority: u8, span: Duration, now: Duration) {
+    pub(crate) fn published(
+        &mut self,
+        id: MessageId,
+        priority: u8,
+        delay: Duration,
+        now: Duration,
+    ) {
         let deadline = Deadline {
-            asked: now,
-            answered: None,
-            span,
+            requested_at: now,
+            responded_at: None,
+            delay,
         };
-        let sent = Sent {
+        let sent = TrackedMessage {
             deadline,
             priority,
-            is_taken: None,
+            is_acked: None,
         };
         self.sent.insert(id, sent);
         self.were_ready.clear();
     }
 
-    pub(crate) fn confirmed(&mut self, ids: &[MessageId], is_taken: bool, now: Duration) {
+    pub(crate) fn confirmed(&mut self, ids: &[MessageId], is_acked: bool, now: Duration) {
         for id in ids {
             if let Some(sent) = self.sent.get_mut(id) {
-                (sent.is_taken, sent.deadline.answered) = (Some(is_taken), Some(now));
+                (sent.is_acked, sent.deadline.responded_at) = (Some(is_acked), Some(now));
             }
         }
     }
 
     /// An operator has let the messages go. None is late for the time before.
     pub(crate) fn released(&mut self, now: Duration) {
-        for Sent { deadline, .. } in self.sent.values_mut() {
-            let from = now.saturating_sub(deadline.span);
-            deadline.answered = deadline.answered.map(|answered| answered.max(from));
+        for TrackedMessage { deadline, .. } in self.sent.values_mut() {
+            let from = now.saturating_sub(deadline.delay);
+            deadline.responded_at = deadline
+                .responded_at
+                .map(|responded_at| responded_at.max(from));
         }
     }
 
     /// A get that was lost holds its message for a while, and the next one overtakes it.
     pub(crate) fn connection_lost(&mut self) {
-        self.promise.order = Order::Any;
+        self.guarantees.order = ArrivalOrder::Any;
     }
 
     /// A message is delivered from the queue that it was published to.
-    pub(crate) fn alive(&self, id: MessageId) -> Verdict {
+    pub(crate) fn check_not_dead_lettered(&self, id: MessageId) -> Verdict {
         if self.arrived.contains(&(id, true)) {
             return Breach::always(format!(
                 "{id} came from its queue after it was dead-lettered"
@@ -140,77 +148,85 @@ impl Rules {
     }
 
     pub(crate) fn arrived(&mut self, arrival: Arrival, now: Duration) -> Verdict {
-        let Arrival { id, is_dead, .. } = arrival;
+        let Arrival {
+            id, is_dead_letter, ..
+        } = arrival;
         let Some(sent) = self.sent.get(&id) else {
             return Breach::always(format!("{id} was never published here"));
         };
-        let (deadline, is_taken, place) =
-            (sent.deadline, sent.is_taken, (Reverse(sent.priority), id));
-        if !is_dead {
-            self.alive(id)?;
+        let (deadline, is_acked, position) =
+            (sent.deadline, sent.is_acked, (Reverse(sent.priority), id));
+        if !is_dead_letter {
+            self.check_not_dead_lettered(id)?;
         }
-        if !self.arrived.insert((id, is_dead)) {
+        if !self.arrived.insert((id, is_dead_letter)) {
             if arrival.redelivered {
                 return Ok(());
             }
-            return Breach::in_calm(deadline.asked, format!("{id} came twice"));
+            return Breach::in_steady_state(deadline.requested_at, format!("{id} came twice"));
         }
         if self.is_withheld {
             return Breach::always(format!("{id} came before the operator let it"));
         }
-        deadline.came(id, now)?;
-        match (is_taken, is_dead && self.promise.refused_die) {
-            (Some(false), false) if self.promise.may_lose => {
-                Breach::in_calm(deadline.asked, format!("{id} was refused, and delivered"))
-            }
+        deadline.check_not_early(id, now)?;
+        match (
+            is_acked,
+            is_dead_letter && self.guarantees.dead_letters_nacked,
+        ) {
+            (Some(false), false) if self.guarantees.may_lose => Breach::in_steady_state(
+                deadline.requested_at,
+                format!("{id} was refused, and delivered"),
+            ),
             (Some(false), false) => Breach::always(format!("{id} was refused, and delivered")),
             (Some(true), true) => Breach::always(format!("{id} was confirmed, and dead-lettered")),
             // A message that was held for a while did not count for the limit then.
-            (Some(true), false) if !arrival.redelivered => self.fits(id),
+            (Some(true), false) if !arrival.redelivered => self.check_limit(id),
             (Some(_) | None, _) => Ok(()),
         }?;
-        self.follows(place, now - deadline.asked)
+        self.check_order(position, now - deadline.requested_at)
     }
 
-    fn fits(&mut self, id: MessageId) -> Verdict {
+    fn check_limit(&mut self, id: MessageId) -> Verdict {
         self.were_ready.push(id.body().len());
-        let (there, max, unit) = match self.promise.limit {
-            Some(Limit::Messages(max)) => (self.were_ready.len(), max, "messages"),
-            Some(Limit::Bytes(max)) => (self.were_ready.iter().sum(), max, "bytes"),
+        let (ready, max, unit) = match self.guarantees.limit {
+            Some(LengthLimit::Messages(max)) => (self.were_ready.len(), max, "messages"),
+            Some(LengthLimit::Bytes(max)) => (self.were_ready.iter().sum(), max, "bytes"),
             None => return Ok(()),
         };
-        if there > max {
+        if ready > max {
             return Breach::always(format!(
-                "{there} {unit} were ready with {id}, and {max} may be"
+                "{ready} {unit} were ready with {id}, and {max} may be"
             ));
         }
         Ok(())
     }
 
-    fn follows(&mut self, place: (Reverse<u8>, MessageId), took: Duration) -> Verdict {
-        let is_promised = match self.promise.order {
-            Order::Any => false,
-            Order::OfDeaths => took < IN_ORDER_WITHIN,
-            Order::OfQueue => true,
+    fn check_order(&mut self, position: (Reverse<u8>, MessageId), took: Duration) -> Verdict {
+        let is_guaranteed = match self.guarantees.order {
+            ArrivalOrder::Any => false,
+            ArrivalOrder::DeadLetter => took < IN_ORDER_WITHIN,
+            ArrivalOrder::Queue => true,
         };
-        self.last = self.last.max(Some(place));
-        match self.last.filter(|last| is_promised && *last != place) {
-            Some((_, later)) => Breach::always(format!("{} came after {later}", place.1)),
+        self.last = self.last.max(Some(position));
+        match self.last.filter(|last| is_guaranteed && *last != position) {
+            Some((_, later)) => Breach::always(format!("{} came after {later}", position.1)),
             None => Ok(()),
         }
     }
 
     /// Everything that was in the last queues at this time has arrived.
-    pub(crate) fn emptied(&self, at: Duration) -> Verdict {
-        let is_due = |sent: &Sent| sent.is_taken == Some(true) || self.promise.refused_die;
+    pub(crate) fn check_none_overdue(&self, at: Duration) -> Verdict {
+        let is_due = |sent: &TrackedMessage| {
+            sent.is_acked == Some(true) || self.guarantees.dead_letters_nacked
+        };
         self.outstanding()
-            .filter(|(_, sent)| self.promise.is_punctual && !self.is_withheld && is_due(sent))
+            .filter(|(_, sent)| self.guarantees.is_punctual && !self.is_withheld && is_due(sent))
             .try_for_each(|(id, sent)| {
                 // A publish is also refused for want of a leader, and is in no queue then.
-                let may_be_lost = self.promise.may_lose || sent.is_taken == Some(false);
-                let since = may_be_lost.then_some(sent.deadline.asked);
-                sent.deadline.had_not_come(id, at).map_err(|late| Breach {
-                    calm_from: since.or(late.calm_from),
+                let may_be_lost = self.guarantees.may_lose || sent.is_acked == Some(false);
+                let since = may_be_lost.then_some(sent.deadline.requested_at);
+                sent.deadline.check_not_late(id, at).map_err(|late| Breach {
+                    steady_from: since.or(late.steady_from),
                     ..late
                 })
             })
@@ -218,11 +234,11 @@ impl Rules {
 
     /// A confirmed message that has not arrived.
     pub(crate) fn missing(&self) -> Option<MessageId> {
-        let missing = self.outstanding().find(|(_, s)| s.is_taken == Some(true));
+        let missing = self.outstanding().find(|(_, s)| s.is_acked == Some(true));
         missing.map(|(id, _)| *id)
     }
 
-    fn outstanding(&self) -> impl Iterator<Item = (&MessageId, &Sent)> {
+    fn outstanding(&self) -> impl Iterator<Item = (&MessageId, &TrackedMessage)> {
         let has_arrived = |id| self.arrived.range((id, false)..=(id, true)).count() > 0;
         self.sent.iter().filter(move |(id, _)| !has_arrived(**id))
     }

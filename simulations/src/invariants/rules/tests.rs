@@ -15,95 +15,112 @@ fn id(number: u32) -> MessageId {
 }
 
 /// Messages 1 to 4 are confirmed and 5 is refused. All are due at 2 s, and 4 has a higher priority.
-fn trial(change: impl FnOnce(&mut Promise)) -> Rules {
-    let mut promise = Promise::default();
-    change(&mut promise);
-    let mut rules = Rules::new(promise);
+fn checker_with(change: impl FnOnce(&mut Guarantees)) -> SettingsChecker {
+    let mut guarantees = Guarantees::default();
+    change(&mut guarantees);
+    let mut checker = SettingsChecker::new(guarantees);
     for number in 1..=5 {
-        rules.published(id(number), u8::from(number == 4), at(2), at(0));
-        rules.confirmed(&[id(number)], number < 5, at(0));
+        checker.published(id(number), u8::from(number == 4), at(2), at(0));
+        checker.confirmed(&[id(number)], number < 5, at(0));
     }
-    rules
+    checker
 }
 
-fn arrive(rules: &mut Rules, number: u32, is_dead: bool, second: u64) -> Verdict {
+fn arrive(checker: &mut SettingsChecker, number: u32, is_dead: bool, second: u64) -> Verdict {
     let arrival = Arrival {
         id: id(number),
-        is_dead,
+        is_dead_letter: is_dead,
         redelivered: false,
     };
-    rules.arrived(arrival, at(second))
+    checker.arrived(arrival, at(second))
 }
 
 #[test]
-fn early_refused_revived_and_lost_messages_are_found() {
-    let mut rules = trial(|_| ());
+fn early_nacked_revived_and_lost_messages_are_detected() {
+    let mut checker = checker_with(|_| ());
     let arrivals = [(1, DEAD, 1), (2, DEAD, 2), (2, ALIVE, 2), (5, DEAD, 2)];
-    let held = arrivals.map(|(n, is_dead, second)| arrive(&mut rules, n, is_dead, second).is_ok());
-    assert_eq!(held, [false, true, false, false]);
-    assert_eq!(rules.missing(), Some(id(3)));
+    let passed =
+        arrivals.map(|(n, is_dead, second)| arrive(&mut checker, n, is_dead, second).is_ok());
+    assert_eq!(passed, [false, true, false, false]);
+    assert_eq!(checker.missing(), Some(id(3)));
 }
 
 #[test]
-fn priorities_keep_their_order_for_ever_and_dead_letters_for_a_while() {
-    let held = |order, second| {
-        let mut rules = trial(|promise| promise.order = order);
-        [4, 2, 1, 3].map(|n| arrive(&mut rules, n, DEAD, second).is_ok())
+fn priority_order_always_applies_and_dead_letter_order_expires() {
+    let passed = |order, second| {
+        let mut checker = checker_with(|guarantees| guarantees.order = order);
+        [4, 2, 1, 3].map(|n| arrive(&mut checker, n, DEAD, second).is_ok())
     };
-    assert_eq!(held(Order::OfQueue, 9), [true, true, false, true]);
-    assert_eq!(held(Order::OfDeaths, 2), [true, true, false, true]);
-    assert_eq!(held(Order::OfDeaths, 9), [true; 4]);
+    assert_eq!(passed(ArrivalOrder::Queue, 9), [true, true, false, true]);
+    assert_eq!(
+        passed(ArrivalOrder::DeadLetter, 2),
+        [true, true, false, true]
+    );
+    assert_eq!(passed(ArrivalOrder::DeadLetter, 9), [true; 4]);
 }
 
 #[test]
-fn a_second_copy_counts_in_calm_and_a_redelivery_never() {
-    let mut rules = trial(|_| ());
-    arrive(&mut rules, 1, DEAD, 2).unwrap();
-    let copy = arrive(&mut rules, 1, DEAD, 2).unwrap_err();
-    assert_eq!(copy.calm_from, Some(at(0)));
+fn duplicate_is_steady_state_breach_unless_redelivered() {
+    let mut checker = checker_with(|_| ());
+    arrive(&mut checker, 1, DEAD, 2).unwrap();
+    let copy = arrive(&mut checker, 1, DEAD, 2).unwrap_err();
+    assert_eq!(copy.steady_from, Some(at(0)));
     let again = Arrival {
         id: id(1),
-        is_dead: DEAD,
+        is_dead_letter: DEAD,
         redelivered: true,
     };
-    assert_eq!(rules.arrived(again, at(2)), Ok(()));
+    assert_eq!(checker.arrived(again, at(2)), Ok(()));
 }
 
 #[test]
-fn a_limit_counts_the_messages_that_were_ready_together() {
+fn length_limit_counts_simultaneously_ready_messages() {
     let bytes = id(1).body().len() + id(2).body().len();
-    for limit in [Limit::Messages(2), Limit::Bytes(bytes)] {
-        let mut rules = trial(|promise| promise.limit = Some(limit));
-        let held = [1, 2, 3].map(|n| arrive(&mut rules, n, ALIVE, 2).is_ok());
-        assert_eq!(held, [true, true, false]);
+    for limit in [LengthLimit::Messages(2), LengthLimit::Bytes(bytes)] {
+        let mut checker = checker_with(|guarantees| guarantees.limit = Some(limit));
+        let passed = [1, 2, 3].map(|n| arrive(&mut checker, n, ALIVE, 2).is_ok());
+        assert_eq!(passed, [true, true, false]);
     }
 }
 
 #[test]
-fn only_refused_messages_die_of_a_refusal_and_in_calm_all_do() {
-    let mut rules = trial(|promise| (promise.refused_die, promise.is_punctual) = (true, true));
-    let held = [(1, DEAD), (2, ALIVE), (3, ALIVE), (4, ALIVE)]
-        .map(|(n, is_dead)| arrive(&mut rules, n, is_dead, 2).is_ok());
-    assert_eq!(held, [false, true, true, true]);
-    assert_eq!(rules.emptied(at(9)).unwrap_err().calm_from, Some(at(0)));
-    assert_eq!(arrive(&mut rules, 5, DEAD, 9), Ok(()));
-    assert_eq!(rules.emptied(at(9)), Ok(()));
+fn reject_publish_dlx_dead_letters_exactly_nacked_messages() {
+    let mut checker = checker_with(|guarantees| {
+        (guarantees.dead_letters_nacked, guarantees.is_punctual) = (true, true)
+    });
+    let passed = [(1, DEAD), (2, ALIVE), (3, ALIVE), (4, ALIVE)]
+        .map(|(n, is_dead)| arrive(&mut checker, n, is_dead, 2).is_ok());
+    assert_eq!(passed, [false, true, true, true]);
+    assert_eq!(
+        checker.check_none_overdue(at(9)).unwrap_err().steady_from,
+        Some(at(0))
+    );
+    assert_eq!(arrive(&mut checker, 5, DEAD, 9), Ok(()));
+    assert_eq!(checker.check_none_overdue(at(9)), Ok(()));
 }
 
 #[test]
-fn withheld_messages_do_not_come_and_are_late_only_after_their_release() {
-    let mut rules = trial(|promise| promise.is_punctual = true);
-    rules.is_withheld = true;
-    assert!(arrive(&mut rules, 1, ALIVE, 2).is_err() && rules.emptied(at(9)).is_ok());
-    rules.is_withheld = false;
-    rules.released(at(9));
-    assert!(rules.emptied(at(10)).is_ok() && rules.emptied(at(11)).is_err());
+fn withheld_messages_are_due_only_after_release() {
+    let mut checker = checker_with(|guarantees| guarantees.is_punctual = true);
+    checker.is_withheld = true;
+    assert!(
+        arrive(&mut checker, 1, ALIVE, 2).is_err() && checker.check_none_overdue(at(9)).is_ok()
+    );
+    checker.is_withheld = false;
+    checker.released(at(9));
+    assert!(
+        checker.check_none_overdue(at(10)).is_ok() && checker.check_none_overdue(at(11)).is_err()
+    );
 }
 
 #[test]
-fn a_queue_that_may_lose_messages_answers_for_them_only_in_calm_since_their_publish() {
-    let mut rules = trial(|promise| (promise.may_lose, promise.is_punctual) = (true, true));
-    let verdicts = [rules.emptied(at(9)), arrive(&mut rules, 5, DEAD, 9)];
-    let calm_from = verdicts.map(|verdict| verdict.unwrap_err().calm_from);
+fn lossy_queue_breach_requires_steady_state_since_publish() {
+    let mut checker =
+        checker_with(|guarantees| (guarantees.may_lose, guarantees.is_punctual) = (true, true));
+    let verdicts = [
+        checker.check_none_overdue(at(9)),
+        arrive(&mut checker, 5, DEAD, 9),
+    ];
+    let calm_from = verdicts.map(|verdict| verdict.unwrap_err().steady_from);
     assert_eq!(calm_from, [Some(at(0)); 2]);
 }

@@ -1,9 +1,9 @@
 //! The rules that are tried by following messages: the queues that each takes, and its promises.
 
 use super::{WAIT, WAIT_MS};
-use crate::invariants::{Limit, Order, Promise};
-use crate::operator::Action;
-use crate::workloads::Worker;
+use crate::invariants::{ArrivalOrder, Guarantees, LengthLimit};
+use crate::operator::OperatorAction;
+use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_protocol::OwnedTable;
 
@@ -116,18 +116,23 @@ impl Case {
         }
     }
 
-    pub(super) fn promise(self) -> Promise {
+    pub(super) fn guarantees(self) -> Guarantees {
         let (order, limit) = match self {
             Ttl | TtlInMemory | AtLeastOnce | AtMostOnce | Policy | DropHead => {
-                (Order::OfDeaths, None)
+                (ArrivalOrder::DeadLetter, None)
             }
-            ClassicPriorities | QuorumPriorities | Pause | Transactions => (Order::OfQueue, None),
-            RejectPublish | RejectPublishDlx => (Order::Any, Some(Limit::Messages(1))),
-            RejectBytes => (Order::Any, Some(Limit::Bytes(BYTES_MAX.into()))),
+            ClassicPriorities | QuorumPriorities | Pause | Transactions => {
+                (ArrivalOrder::Queue, None)
+            }
+            RejectPublish | RejectPublishDlx => (ArrivalOrder::Any, Some(LengthLimit::Messages(1))),
+            RejectBytes => (
+                ArrivalOrder::Any,
+                Some(LengthLimit::Bytes(BYTES_MAX.into())),
+            ),
             ExactExpiry | Delay | Rejection | DeliveryLimit | DropBytes | FullTarget | PassedOn
-            | Parking | DelayingExchange | RolledBackAcks => (Order::Any, None),
+            | Parking | DelayingExchange | RolledBackAcks => (ArrivalOrder::Any, None),
         };
-        Promise {
+        Guarantees {
             order,
             limit,
             is_punctual: !matches!(
@@ -135,17 +140,17 @@ impl Case {
                 Rejection | DeliveryLimit | FullTarget | Parking | RolledBackAcks
             ),
             may_lose: matches!(self, TtlInMemory | AtMostOnce),
-            refused_die: self == RejectPublishDlx,
+            dead_letters_nacked: self == RejectPublishDlx,
         }
     }
 
     /// Whether all messages die, so that none ends in the first queue.
-    pub(super) fn all_die(self) -> bool {
+    pub(super) fn dead_letters_all(self) -> bool {
         self.queues().len() > 1 && !matches!(self, DropBytes | RejectPublishDlx)
     }
 
     /// Whether messages are taken only when all are published.
-    pub(super) fn piles_up(self) -> bool {
+    pub(super) fn consumes_after_publishing(self) -> bool {
         self.has_priorities() || self == Parking
     }
 
@@ -158,26 +163,26 @@ impl Case {
     }
 
     /// The operator's action without which no message arrives.
-    pub(super) fn release(self) -> Option<Action> {
+    pub(super) fn release(self) -> Option<OperatorAction> {
         let releases = [
-            (Policy, Action::SetTtl(WAIT_MS)),
-            (Parking, Action::Unpark),
-            (Pause, Action::Resume),
+            (Policy, OperatorAction::SetTtl(WAIT_MS)),
+            (Parking, OperatorAction::Unpark),
+            (Pause, OperatorAction::Resume),
         ];
         let mut releases = releases.into_iter();
         releases.find_map(|(case, action)| (case == self).then_some(action))
     }
 
     /// Draws a message's priority.
-    pub(super) fn priority(self, worker: &mut Worker) -> Option<u8> {
+    pub(super) fn priority(self, ctx: &mut WorkloadContext) -> Option<u8> {
         self.has_priorities()
-            .then(|| *worker.pick(&[0, 1, 4, PRIORITY_MAX]))
+            .then(|| *ctx.pick(&[0, 1, 4, PRIORITY_MAX]))
     }
 
     /// Draws the time that a message takes to its end.
-    pub(super) fn span(self, worker: &mut Worker) -> Duration {
+    pub(super) fn delay(self, ctx: &mut WorkloadContext) -> Duration {
         if matches!(self, ExactExpiry | Delay | DelayingExchange) {
-            Duration::from_millis(1 + worker.below(2 * WAIT_MS as usize) as u64)
+            Duration::from_millis(1 + ctx.below(2 * WAIT_MS as usize) as u64)
         } else if matches!(self, Ttl | TtlInMemory | AtLeastOnce | AtMostOnce | Policy) {
             WAIT
         } else {

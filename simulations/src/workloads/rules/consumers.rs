@@ -1,9 +1,9 @@
 //! Trials of the rules for consumers and for the messages that they hold.
 
-use super::{Outcome, POLL, Trial, WAIT, WAIT_MS};
+use super::{POLL_INTERVAL, Scenario, ScenarioResult, WAIT, WAIT_MS};
 use crate::client::{Client, Event};
 use crate::invariants::{Breach, Deadline};
-use crate::workloads::Worker;
+use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_protocol::OwnedTable;
 
@@ -12,46 +12,60 @@ const DRIFT_MAX: Duration = Duration::from_millis(50);
 
 /// Two consumers that could take one message each, and settle none, get one between them. It holds
 /// while their node has no fault.
-pub(super) async fn single_active(trial: &Trial, worker: &mut Worker) -> Outcome {
+pub(super) async fn single_active(
+    scenario: &Scenario,
+    ctx: &mut WorkloadContext,
+) -> ScenarioResult {
     let arguments = OwnedTable::from_iter([("x-single-active-consumer", true)]);
-    let (mut client, since) = (trial.client(worker, &arguments).await?, trial.oracle.now());
+    let (mut client, since) = (
+        scenario.client(ctx, &arguments).await?,
+        scenario.oracle.now(),
+    );
     for tag in ["first", "second"] {
         client
-            .consume_as(tag, &trial.queue, 1, &OwnedTable::new())
+            .consume_as(tag, &scenario.queue, 1, &OwnedTable::new())
             .await?;
-        client.publish("", &trial.queue, false).await?;
+        client.publish("", &scenario.queue, false).await?;
     }
-    if served(&mut client, 2 * WAIT).await?.len() > 1 {
+    if collect_consumer_tags(&mut client, 2 * WAIT).await?.len() > 1 {
         let verdict = Breach::always("two consumers were active at once".into());
-        trial.judge_unless_faulted(&client, since, verdict);
+        scenario.report_unless_faulted(&client, since, verdict);
     }
     client.close().await
 }
 
 /// The consumer with the lower priority gets only what the other has no room for. It holds in calm:
 /// over a new link, consumers are attached one by one.
-pub(super) async fn priority(trial: &Trial, worker: &mut Worker) -> Outcome {
-    let mut client = trial.client(worker, &OwnedTable::new()).await?;
-    let since = trial.oracle.now();
+pub(super) async fn priority(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
+    let mut client = scenario.client(ctx, &OwnedTable::new()).await?;
+    let since = scenario.oracle.now();
     for (tag, priority) in [("low", 0), ("high", 1)] {
         let arguments = OwnedTable::from_iter([("x-priority", priority)]);
-        client.consume_as(tag, &trial.queue, 2, &arguments).await?;
+        client
+            .consume_as(tag, &scenario.queue, 2, &arguments)
+            .await?;
     }
     for _ in 0..3 {
-        client.publish("", &trial.queue, false).await?;
+        client.publish("", &scenario.queue, false).await?;
     }
-    let mut served = served(&mut client, Deadline::LATE_MAX).await?;
-    served.sort();
-    if served != ["high", "high", "low"] {
-        trial.judge(Breach::in_calm(since, format!("{served:?} were served")));
+    let mut tags = collect_consumer_tags(&mut client, Deadline::LATE_MAX).await?;
+    tags.sort();
+    if tags != ["high", "high", "low"] {
+        scenario.report(Breach::in_steady_state(
+            since,
+            format!("{tags:?} were served"),
+        ));
     }
     client.close().await
 }
 
 /// The consumer's tag of each delivery, until nothing has come for so long.
-async fn served(client: &mut Client, silence: Duration) -> Outcome<Vec<String>> {
+async fn collect_consumer_tags(
+    client: &mut Client,
+    idle_timeout: Duration,
+) -> ScenarioResult<Vec<String>> {
     let mut tags = Vec::new();
-    while let Some(event) = client.next_event(silence).await? {
+    while let Some(event) = client.next_event(idle_timeout).await? {
         if let Event::Delivered(delivery) = event {
             tags.push(delivery.consumer);
         }
@@ -61,45 +75,55 @@ async fn served(client: &mut Client, silence: Duration) -> Outcome<Vec<String>> 
 
 /// A consumer that holds a message is cancelled: not early while its node has no fault. In calm
 /// that is not late, and the message is ready again.
-pub(super) async fn timeout(trial: &Trial, worker: &mut Worker) -> Outcome {
+pub(super) async fn timeout(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
     const EVENT: &str = "the consumer's timeout";
     let (mut client, oracle) = (
-        trial.client(worker, &OwnedTable::new()).await?,
-        &trial.oracle,
+        scenario.client(ctx, &OwnedTable::new()).await?,
+        &scenario.oracle,
     );
     let arguments = OwnedTable::from_iter([("x-consumer-timeout", WAIT_MS)]);
     let since = oracle.now();
     client
-        .consume_as("slow", &trial.queue, 1, &arguments)
+        .consume_as("slow", &scenario.queue, 1, &arguments)
         .await?;
     let mut deadline = Deadline {
-        asked: oracle.now(),
-        answered: None,
-        span: WAIT - DRIFT_MAX,
+        requested_at: oracle.now(),
+        responded_at: None,
+        delay: WAIT - DRIFT_MAX,
     };
-    client.publish("", &trial.queue, false).await?;
+    client.publish("", &scenario.queue, false).await?;
     loop {
-        match client.next_event(POLL).await? {
-            Some(Event::Delivered(_)) => deadline.answered = Some(oracle.now()),
+        match client.next_event(POLL_INTERVAL).await? {
+            Some(Event::Delivered(_)) => deadline.responded_at = Some(oracle.now()),
             Some(Event::Confirmed(_, false)) => return client.close().await,
             Some(Event::Confirmed(_, true) | Event::Returned(_)) => {}
-            Some(Event::Cancelled) if oracle.may_have_stranded_since(since) => {
+            Some(Event::Cancelled) if oracle.shard_may_have_lost_quorum_since(since) => {
                 return client.close().await;
             }
             Some(Event::Cancelled) => break,
-            None => trial.judge(deadline.had_not_come(EVENT, oracle.now())),
+            None => scenario.report(deadline.check_not_late(EVENT, oracle.now())),
         }
     }
-    trial.judge_unless_faulted(&client, since, deadline.came(EVENT, oracle.now()));
-    if client.get(&trial.queue, false).await?.is_none() {
-        trial.judge(Breach::in_calm(since, "the message did not go back".into()));
+    scenario.report_unless_faulted(
+        &client,
+        since,
+        deadline.check_not_early(EVENT, oracle.now()),
+    );
+    if client.get(&scenario.queue, false).await?.is_none() {
+        scenario.report(Breach::in_steady_state(
+            since,
+            "the message did not go back".into(),
+        ));
     }
     client.close().await
 }
 
 /// A rejected message pauses, the second time for twice as long or by a multiplier. The pause is
 /// not short while the client's node has no fault, and not long in calm.
-pub(super) async fn delayed_retry(trial: &Trial, worker: &mut Worker) -> Outcome {
+pub(super) async fn delayed_retry(
+    scenario: &Scenario,
+    ctx: &mut WorkloadContext,
+) -> ScenarioResult {
     const EVENT: &str = "the rejected message";
     let mut arguments = OwnedTable::new();
     arguments
@@ -107,32 +131,36 @@ pub(super) async fn delayed_retry(trial: &Trial, worker: &mut Worker) -> Outcome
         .put("x-delayed-retry-type", "failed")
         .put("x-delayed-retry-min", WAIT_MS)
         .put("x-delayed-retry-max", 3 * WAIT_MS);
-    let multiplier = *worker.pick(&[None, Some(3_u16)]);
+    let multiplier = *ctx.pick(&[None, Some(3_u16)]);
     if let Some(multiplier) = multiplier {
         arguments.put("x-delayed-retry-multiplier", i32::from(multiplier));
     }
-    let (mut client, oracle) = (trial.client(worker, &arguments).await?, &trial.oracle);
+    let (mut client, oracle) = (scenario.client(ctx, &arguments).await?, &scenario.oracle);
     let since = oracle.now();
-    client.publish_and_wait("", &trial.queue).await?;
-    let Some(mut held) = client.get(&trial.queue, false).await? else {
+    client.publish_and_wait("", &scenario.queue).await?;
+    let Some(mut delivery) = client.get(&scenario.queue, false).await? else {
         return client.close().await;
     };
     for times in [1, multiplier.map_or(2, u32::from)] {
         let deadline = Deadline {
-            asked: oracle.now(),
-            answered: Some(oracle.now()),
-            span: times * WAIT,
+            requested_at: oracle.now(),
+            responded_at: Some(oracle.now()),
+            delay: times * WAIT,
         };
-        client.requeue(held.tag).await?;
-        held = loop {
-            let asked = oracle.now();
-            if let Some(got) = client.get(&trial.queue, false).await? {
+        client.requeue(delivery.tag).await?;
+        delivery = loop {
+            let polled_at = oracle.now();
+            if let Some(got) = client.get(&scenario.queue, false).await? {
                 break got;
             }
-            trial.judge(deadline.had_not_come(EVENT, asked));
-            tokio::time::sleep(POLL).await;
+            scenario.report(deadline.check_not_late(EVENT, polled_at));
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
-        trial.judge_unless_faulted(&client, since, deadline.came(EVENT, oracle.now()));
+        scenario.report_unless_faulted(
+            &client,
+            since,
+            deadline.check_not_early(EVENT, oracle.now()),
+        );
     }
     client.close().await
 }

@@ -4,12 +4,12 @@
 //! It does not come early while that node stays away and the queue keeps its leader, which alone
 //! knows who held it.
 
-use super::{Outcome, POLL, Trial};
-use crate::client::{Client, Event, Failure};
+use super::{POLL_INTERVAL, Scenario, ScenarioResult};
+use crate::client::{Client, ClientError, Event};
 use crate::invariants::Deadline;
-use crate::workloads::Worker;
+use crate::workloads::WorkloadContext;
 use std::time::Duration;
-use warren_model::command::Place;
+use warren_model::command::QueueLocation;
 use warren_protocol::OwnedTable;
 
 const EVENT: &str = "the lost consumer's message";
@@ -17,72 +17,76 @@ const EVENT: &str = "the lost consumer's message";
 const TIMEOUT_MS: i32 = 5000;
 const TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS as u64);
 /// How long the consumer waits for a kill.
-const HOLDING: Duration = Duration::from_secs(4);
+const KILL_WAIT: Duration = Duration::from_secs(4);
 
-pub(super) async fn hold(trial: &Trial, worker: &mut Worker) -> Outcome {
+pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
     let mut arguments = OwnedTable::new();
     arguments
         .put("x-queue-type", "quorum")
         .put("x-consumer-disconnected-timeout", TIMEOUT_MS);
-    let (mut holder, oracle) = (trial.client(worker, &arguments).await?, &trial.oracle);
-    let (since, leader) = (oracle.now(), leader_of(trial));
-    holder.publish_and_wait("", &trial.queue).await?;
+    let (mut holder, oracle) = (scenario.client(ctx, &arguments).await?, &scenario.oracle);
+    let (since, leader) = (oracle.now(), leader_of(scenario));
+    holder.publish_and_wait("", &scenario.queue).await?;
     holder
-        .consume_as("lost", &trial.queue, 1, &OwnedTable::new())
+        .consume_as("lost", &scenario.queue, 1, &OwnedTable::new())
         .await?;
-    let Some(Event::Delivered(_)) = holder.next_event(HOLDING).await? else {
+    let Some(Event::Delivered(_)) = holder.next_event(KILL_WAIT).await? else {
         return holder.close().await;
     };
-    let killed = match holder.next_event(HOLDING).await {
+    let killed = match holder.next_event(KILL_WAIT).await {
         Ok(_) => return holder.close().await,
-        Err(Failure::Lost(_)) => oracle.killed(holder.node()),
+        Err(ClientError::Lost(_)) => oracle.killed_at(holder.node()),
         Err(failure) => return Err(failure),
     };
     let (Some(killed), Some((node, _))) = (killed, leader) else {
         return Ok(());
     };
     let deadline = Deadline {
-        asked: killed,
-        answered: Some(oracle.now()),
-        span: TIMEOUT,
+        requested_at: killed,
+        responded_at: Some(oracle.now()),
+        delay: TIMEOUT,
     };
-    let other = worker.node_other_than(holder.node());
-    let mut witness = worker.connect_to(other).await?;
-    let has_come = look_for(trial, &mut witness, &deadline).await?;
-    let is_led_alike = leader_of(trial) == leader && !oracle.was_faulted_since(node, since);
-    if has_come && is_led_alike && oracle.killed(holder.node()) == Some(killed) {
-        trial.judge(deadline.came(EVENT, oracle.now()));
+    let other = ctx.node_other_than(holder.node());
+    let mut observer = ctx.connect_to(other).await?;
+    let has_arrived = poll_for_message(scenario, &mut observer, &deadline).await?;
+    let has_same_leader = leader_of(scenario) == leader && !oracle.was_faulted_since(node, since);
+    if has_arrived && has_same_leader && oracle.killed_at(holder.node()) == Some(killed) {
+        scenario.report(deadline.check_not_early(EVENT, oracle.now()));
     }
-    witness.close().await
+    observer.close().await
 }
 
 /// Asks until the message comes, or the run ends.
-async fn look_for(trial: &Trial, witness: &mut Client, deadline: &Deadline) -> Outcome<bool> {
-    while !trial.oracle.is_stopping() {
-        let asked = trial.oracle.now();
-        if witness.get(&trial.queue, false).await?.is_some() {
+async fn poll_for_message(
+    scenario: &Scenario,
+    observer: &mut Client,
+    deadline: &Deadline,
+) -> ScenarioResult<bool> {
+    while !scenario.oracle.is_stopping() {
+        let polled_at = scenario.oracle.now();
+        if observer.get(&scenario.queue, false).await?.is_some() {
             return Ok(true);
         }
-        trial.judge(deadline.had_not_come(EVENT, asked));
-        tokio::time::sleep(POLL).await;
+        scenario.report(deadline.check_not_late(EVENT, polled_at));
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(false)
 }
 
 /// The node that leads the trial's queue in the latest term, and that term.
-fn leader_of(trial: &Trial) -> Option<(usize, u64)> {
-    let leaders = trial
+fn leader_of(scenario: &Scenario) -> Option<(usize, u64)> {
+    let leaders = scenario
         .oracle
         .running()
         .into_iter()
         .filter_map(|(number, node)| {
-            let place = node
+            let location = node
                 .metadata()
                 .table()
                 .read()
-                .queue("/", &trial.queue)?
+                .queue("/", &scenario.queue)?
                 .place;
-            let Place::Shard(shard) = place else {
+            let QueueLocation::Shard(shard) = location else {
                 return None;
             };
             Some((number, node.shard_status(shard)?.leading?))

@@ -10,8 +10,8 @@ mod lost_node;
 mod replies;
 mod unused;
 
-use super::Worker;
-use crate::client::{Client, Failure};
+use super::WorkloadContext;
+use crate::client::{Client, ClientError};
 use crate::invariants::Verdict;
 use crate::oracle::Oracle;
 use cases::Case;
@@ -22,13 +22,13 @@ use warren_protocol::OwnedTable;
 const WAIT_MS: i32 = 1500;
 const WAIT: Duration = Duration::from_millis(WAIT_MS as u64);
 /// The pause between two looks for something that is to come.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-type Outcome<T = ()> = Result<T, Failure>;
+type ScenarioResult<T = ()> = Result<T, ClientError>;
 
 #[derive(Clone, Copy, Debug)]
-enum Rule {
-    Journey(Case),
+enum ScenarioKind {
+    Trace(Case),
     SingleActive,
     ConsumerPriority,
     ConsumerTimeout,
@@ -39,68 +39,75 @@ enum Rule {
 }
 
 /// One try of a rule.
-struct Trial {
-    rule: Rule,
+struct Scenario {
+    kind: ScenarioKind,
     queue: String,
     oracle: Oracle,
 }
 
-pub(super) async fn run(worker: &mut Worker) {
-    use Rule::*;
-    let mut rules = Case::ALL.map(Journey).to_vec();
-    rules.extend([SingleActive, ConsumerPriority, ConsumerTimeout]);
-    rules.extend([DelayedRetry, Unused, DirectReply]);
-    rules.extend(std::iter::repeat_n(
+pub(super) async fn run(ctx: &mut WorkloadContext) {
+    use ScenarioKind::*;
+    let mut kinds = Case::ALL.map(Trace).to_vec();
+    kinds.extend([SingleActive, ConsumerPriority, ConsumerTimeout]);
+    kinds.extend([DelayedRetry, Unused, DirectReply]);
+    kinds.extend(std::iter::repeat_n(
         DisconnectedTimeout,
-        worker.lost_node_weight,
+        ctx.lost_node_weight,
     ));
     let mut round = 0;
-    while !worker.oracle.is_stopping() {
+    while !ctx.oracle.is_stopping() {
         round += 1;
-        let trial = Trial {
-            rule: *worker.pick(&rules),
-            queue: format!("r.{}.{round}", worker.host),
-            oracle: worker.oracle.clone(),
+        let scenario = Scenario {
+            kind: *ctx.pick(&kinds),
+            queue: format!("r.{}.{round}", ctx.host),
+            oracle: ctx.oracle.clone(),
         };
-        let begins = format_args!("tries {:?} on '{}'", trial.rule, trial.queue);
-        trial.oracle.note(&worker.host, begins);
-        let outcome = match trial.rule {
-            Journey(case) => journeys::follow(&trial, case, worker).await,
-            SingleActive => consumers::single_active(&trial, worker).await,
-            ConsumerPriority => consumers::priority(&trial, worker).await,
-            ConsumerTimeout => consumers::timeout(&trial, worker).await,
-            DelayedRetry => consumers::delayed_retry(&trial, worker).await,
-            Unused => unused::expire(&trial, worker).await,
-            DirectReply => replies::call(&trial, worker).await,
-            DisconnectedTimeout => lost_node::hold(&trial, worker).await,
+        let begins = format_args!("tries {:?} on '{}'", scenario.kind, scenario.queue);
+        scenario.oracle.record(&ctx.host, begins);
+        let outcome = match scenario.kind {
+            Trace(case) => journeys::run(&scenario, case, ctx).await,
+            SingleActive => consumers::single_active(&scenario, ctx).await,
+            ConsumerPriority => consumers::priority(&scenario, ctx).await,
+            ConsumerTimeout => consumers::timeout(&scenario, ctx).await,
+            DelayedRetry => consumers::delayed_retry(&scenario, ctx).await,
+            Unused => unused::run(&scenario, ctx).await,
+            DirectReply => replies::run(&scenario, ctx).await,
+            DisconnectedTimeout => lost_node::run(&scenario, ctx).await,
         };
         if outcome.is_err() {
-            tokio::time::sleep(2 * POLL).await;
+            tokio::time::sleep(2 * POLL_INTERVAL).await;
         }
     }
 }
 
-impl Trial {
+impl Scenario {
     /// A client at any node that has declared the trial's queue, and gets confirms.
-    async fn client(&self, worker: &mut Worker, arguments: &OwnedTable) -> Outcome<Client> {
-        let node = worker.any_node();
-        let mut client = worker.connect_to(node).await?;
+    async fn client(
+        &self,
+        ctx: &mut WorkloadContext,
+        arguments: &OwnedTable,
+    ) -> ScenarioResult<Client> {
+        let node = ctx.any_node();
+        let mut client = ctx.connect_to(node).await?;
         client.declare_with(&self.queue, arguments).await?;
         client.confirm().await?;
         Ok(client)
     }
 
-    fn judge(&self, verdict: Verdict) {
+    fn report(&self, verdict: Verdict) {
         if let Err(mut breach) = verdict {
-            breach.what = format!("{:?} on '{}': {}", self.rule, self.queue, breach.what);
-            self.oracle.breached(breach);
+            breach.description = format!(
+                "{:?} on '{}': {}",
+                self.kind, self.queue, breach.description
+            );
+            self.oracle.report_breach(breach);
         }
     }
 
     /// The same for a rule that holds while a client's node has no fault, whatever leaders do.
-    fn judge_unless_faulted(&self, client: &Client, since: Duration, verdict: Verdict) {
+    fn report_unless_faulted(&self, client: &Client, since: Duration, verdict: Verdict) {
         if !self.oracle.was_faulted_since(client.node(), since) {
-            self.judge(verdict);
+            self.report(verdict);
         }
     }
 }

@@ -13,7 +13,7 @@ use lapin::types::FieldTable;
 use lapin::{BasicProperties, Confirmation, Connection, ConnectionProperties, ExchangeKind};
 
 const MESSAGES: usize = 200;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -88,7 +88,7 @@ async fn publish(uri: &str, queue: &str) -> Result<()> {
         confirms.push(confirm);
     }
     for (number, confirm) in confirms.into_iter().enumerate() {
-        let confirmation = tokio::time::timeout(PATIENCE, confirm).await??;
+        let confirmation = tokio::time::timeout(TIMEOUT, confirm).await??;
         ensure!(
             confirmation == Confirmation::Ack(None),
             "message {number}: {confirmation:?}"
@@ -103,7 +103,7 @@ async fn publish(uri: &str, queue: &str) -> Result<()> {
             BasicProperties::default(),
         )
         .await?;
-    let Confirmation::Ack(Some(returned)) = tokio::time::timeout(PATIENCE, confirm).await?? else {
+    let Confirmation::Ack(Some(returned)) = tokio::time::timeout(TIMEOUT, confirm).await?? else {
         bail!("an unroutable message was not returned");
     };
     ensure!(
@@ -127,7 +127,7 @@ async fn consume(uri: &str, queue: &str) -> Result<()> {
         )
         .await?;
     for number in 0..MESSAGES {
-        let delivery = tokio::time::timeout(PATIENCE, consumer.next())
+        let delivery = tokio::time::timeout(TIMEOUT, consumer.next())
             .await?
             .context("the consumer ended")??;
         ensure!(

@@ -2,10 +2,10 @@
 
 use warren_model::NodeId;
 
-use super::world::{SHARD, World, eventually, ids, texts};
+use super::world::{SHARD, ShardCluster, eventually, ids, texts};
 use crate::ChangeError;
 
-async fn voters(world: &World, node: u64, expected: &[u64]) {
+async fn wait_for_voters(world: &ShardCluster, node: u64, expected: &[u64]) {
     eventually("the replicas are these", || {
         let status = world.at(node).status(SHARD)?;
         (status.voters == ids(expected) && status.learners.is_empty() && !status.changing)
@@ -15,8 +15,8 @@ async fn voters(world: &World, node: u64, expected: &[u64]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn from_one_replica_to_three_and_to_three_others() {
-    let mut world = World::founded(&[1]).await;
+async fn replica_set_grows_and_is_fully_replaced() {
+    let mut world = ShardCluster::bootstrapped(&[1]).await;
     for n in 0..20 {
         world.propose(&format!("m{n}")).await;
     }
@@ -31,10 +31,10 @@ async fn from_one_replica_to_three_and_to_three_others() {
         .await
         .unwrap();
     for node in 1..=3 {
-        voters(&world, node, &[1, 2, 3]).await;
+        wait_for_voters(&world, node, &[1, 2, 3]).await;
     }
     world.propose("by three").await;
-    world.equal(&[1, 2, 3]).await;
+    world.converged(&[1, 2, 3]).await;
     // Now the first is one of three: it may go.
     let began = tokio::time::Instant::now();
     world
@@ -59,10 +59,10 @@ async fn from_one_replica_to_three_and_to_three_others() {
         (entries.last().unwrap().2 == "by others").then_some(())
     })
     .await;
-    let entries = world.equal(&[4, 5, 6]).await;
+    let entries = world.converged(&[4, 5, 6]).await;
     assert_eq!(entries.len(), 22);
     for node in 4..=6 {
-        voters(&world, node, &[4, 5, 6]).await;
+        wait_for_voters(&world, node, &[4, 5, 6]).await;
     }
     // A node that was a replica once becomes one again, with an empty log.
     world.reopen(1).await;
@@ -76,9 +76,9 @@ async fn from_one_replica_to_three_and_to_three_others() {
     let mut both = vec![1, leader];
     both.sort();
     for node in &both {
-        voters(&world, *node, &both).await;
+        wait_for_voters(&world, *node, &both).await;
     }
-    let entries = world.equal(&both).await;
+    let entries = world.converged(&both).await;
     assert_eq!(texts(&entries).last().unwrap(), "by others");
     // And after a restart its log is read as it is.
     world.power_off(1).await;
@@ -90,12 +90,12 @@ async fn from_one_replica_to_three_and_to_three_others() {
         both.iter().all(has).then_some(())
     })
     .await;
-    world.equal(&both).await;
+    world.converged(&both).await;
 }
 
 /// Three replicas, of which the first is off and the third leads.
-async fn without_the_first() -> World {
-    let mut world = World::founded(&[1, 2, 3]).await;
+async fn cluster_with_node_1_off() -> ShardCluster {
+    let mut world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     world.propose("to all").await;
     world.power_off(1).await;
     let (leader, _) = world.leader_among(&[2, 3]).await;
@@ -107,7 +107,7 @@ async fn without_the_first() -> World {
 }
 
 /// A fourth node takes the place of the second replica, and has what the first one lacks.
-async fn replace_the_second(world: &mut World) {
+async fn replace_node_2(world: &mut ShardCluster) {
     world.start(4, None).await;
     world
         .at(3)
@@ -115,39 +115,39 @@ async fn replace_the_second(world: &mut World) {
         .await
         .unwrap();
     world.propose("to the new ones").await;
-    world.equal(&[3, 4]).await;
+    world.converged(&[3, 4]).await;
 }
 
 /// The first two replicas were a majority once, and are none while the others are off. With those, all goes on with what they have.
-async fn the_first_two_do_not_lead(mut world: World) {
+async fn assert_old_majority_cannot_lead(mut world: ShardCluster) {
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
     assert_eq!((world.leading(1), world.leading(2)), (None, None));
     for node in [3, 4] {
         world.start(node, None).await;
     }
     world.leader_among(&[1, 3, 4]).await;
-    let entries = world.equal(&[1, 3, 4]).await;
+    let entries = world.converged(&[1, 3, 4]).await;
     assert_eq!(texts(&entries).last().unwrap(), "to the new ones");
 }
 
 /// A replica that was removed has nothing any more, and would vote for anybody: with one that slept
 /// through the change it would be a majority of the earlier replicas.
 #[tokio::test(start_paused = true)]
-async fn a_removed_replica_gives_no_majority_to_one_that_lacks_entries() {
-    let mut world = without_the_first().await;
-    replace_the_second(&mut world).await;
+async fn removed_replica_does_not_elect_stale_candidate() {
+    let mut world = cluster_with_node_1_off().await;
+    replace_node_2(&mut world).await;
     world.at(2).close(SHARD).await;
     world.reopen(2).await;
     for node in [3, 4] {
         world.power_off(node).await;
     }
     world.start(1, None).await;
-    the_first_two_do_not_lead(world).await;
+    assert_old_majority_cannot_lead(world).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_that_cannot_be_are_refused() {
-    let mut world = World::founded(&[1, 2, 3]).await;
+async fn invalid_replica_changes_are_refused() {
+    let mut world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let (leader, _) = world.leader().await;
     let other = leader % 3 + 1;
     assert_eq!(
@@ -185,7 +185,7 @@ async fn changes_that_cannot_be_are_refused() {
         .await
         .unwrap();
     for node in 1..=3 {
-        voters(&world, node, &[1, 2, 3]).await;
+        wait_for_voters(&world, node, &[1, 2, 3]).await;
     }
     // A dead one is replaced.
     let dead = leader % 3 + 1;
@@ -199,38 +199,38 @@ async fn changes_that_cannot_be_are_refused() {
         .await
         .unwrap();
     for node in &three {
-        voters(&world, *node, &three).await;
+        wait_for_voters(&world, *node, &three).await;
     }
     world.propose("after").await;
-    assert_eq!(texts(&world.equal(&three).await), ["goes on", "after"]);
+    assert_eq!(texts(&world.converged(&three).await), ["goes on", "after"]);
 }
 
 /// The remnant of a replica that was being removed when the power went takes part in nothing: with
 /// one that slept through the change it would be a majority of the earlier replicas, and lead
 /// without what the others have.
 #[tokio::test(start_paused = true)]
-async fn a_removal_that_was_cut_short_leaves_no_replica() {
-    let mut cut_short = 0;
+async fn interrupted_removal_leaves_no_replica() {
+    let mut interrupted = 0;
     for round in 0..12 {
-        let mut world = without_the_first().await;
-        let through = world.equal(&[2, 3]).await[0].0;
+        let mut world = cluster_with_node_1_off().await;
+        let through = world.converged(&[2, 3]).await[0].0;
         world.at(2).release(SHARD, through);
         eventually("its state is stored", || {
             let status = world.at(2).status(SHARD).unwrap();
             status.checkpointed.map(|_| ())
         })
         .await;
-        replace_the_second(&mut world).await;
+        replace_node_2(&mut world).await;
         let until = std::time::Duration::from_millis(round);
         let closed = tokio::time::timeout(until, world.at(2).close(SHARD)).await;
-        cut_short += u32::from(closed.is_err());
+        interrupted += u32::from(closed.is_err());
         for node in [2, 3, 4] {
             world.power_off(node).await;
         }
         for node in [1, 2] {
             world.start(node, None).await;
         }
-        the_first_two_do_not_lead(world).await;
+        assert_old_majority_cannot_lead(world).await;
     }
-    assert!((3..12).contains(&cut_short), "{cut_short}");
+    assert!((3..12).contains(&interrupted), "{interrupted}");
 }

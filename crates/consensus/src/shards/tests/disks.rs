@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
-use super::world::{SHARD, World, bytes, eventually};
+use super::world::{SHARD, ShardCluster, bytes, eventually};
 
-async fn founded(sync: Duration) -> World {
-    let world = World::founded(&[1, 2, 3]).await;
+async fn cluster_with_sync_delay(sync: Duration) -> ShardCluster {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     for node in world.nodes.values() {
         node.disk.set_sync_delay(sync);
     }
@@ -17,10 +17,10 @@ async fn founded(sync: Duration) -> World {
 
 /// Proposes all the time, and releases what is applied, as a busy shard does; it keeps its leader.
 /// Returns how many entries were applied there.
-async fn work(world: &World, lasts: Duration) -> usize {
+async fn run_load(world: &ShardCluster, duration: Duration) -> usize {
     let (leader, term) = world.leader().await;
     let before = world.seen(leader).entries.len();
-    let until = Instant::now() + lasts;
+    let until = Instant::now() + duration;
     while Instant::now() < until {
         let taken = world.at(leader).propose(SHARD, term, bytes("more"));
         assert!(taken, "it leads no more");
@@ -36,17 +36,17 @@ async fn work(world: &World, lasts: Duration) -> usize {
 }
 
 /// A node other than `old` that was told to lead later than in `term`.
-fn next_leader(world: &World, old: u64, term: u64) -> Option<u64> {
+fn next_leader(world: &ShardCluster, old: u64, term: u64) -> Option<u64> {
     let leads = |node: &u64| world.leading(*node).is_some_and(|newer| newer > term);
     let running = world.running().into_iter();
     running.filter(|node| *node != old).find(leads)
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_disks_leave_a_shard_its_leader() {
+async fn slow_disks_do_not_cause_elections() {
     for sync in [80, 150, 300].map(Duration::from_millis) {
-        let mut world = founded(sync).await;
-        let applied = work(&world, Duration::from_secs(10)).await;
+        let mut world = cluster_with_sync_delay(sync).await;
+        let applied = run_load(&world, Duration::from_secs(10)).await;
         assert!(applied > 500, "{applied} applied");
         // After its death somebody else leads soon, and stays.
         let (leader, term) = world.leader().await;
@@ -56,28 +56,28 @@ async fn slow_disks_leave_a_shard_its_leader() {
         let took = killed.elapsed();
         println!("with syncs of {sync:?} another leads after {took:?}");
         assert!(took < Duration::from_millis(500) + sync * 12, "{took:?}");
-        work(&world, Duration::from_secs(5)).await;
+        run_load(&world, Duration::from_secs(5)).await;
     }
 }
 
 /// A replica answers its leader before openraft does: it must vote for nobody else all the same.
 #[tokio::test(start_paused = true)]
-async fn nobody_backs_a_leader_once_another_leads() {
+async fn old_leader_lease_ends_before_successor_leads() {
     let lease = Duration::from_millis(200);
-    let world = founded(Duration::from_millis(150)).await;
+    let world = cluster_with_sync_delay(Duration::from_millis(150)).await;
     for round in 0..10 {
-        work(&world, Duration::from_millis(300)).await;
+        run_load(&world, Duration::from_millis(300)).await;
         let (old, term) = world.leader().await;
         // The third waits for a leader only; the second alone backs this one for a while.
         let (second, third) = (old % 3 + 1, (old + 1) % 3 + 1);
         world.net.cut(NodeId(old), NodeId(third));
         tokio::time::sleep(Duration::from_millis(250 + round * 17)).await;
-        assert!(world.at(old).backed_within(SHARD, lease));
+        assert!(world.at(old).has_leader_lease(SHARD, lease));
         world.net.cut(NodeId(old), NodeId(second));
         eventually("another leads", || {
             let next = next_leader(&world, old, term);
-            let backed = world.at(old).backed_within(SHARD, lease);
-            assert!(next.is_none() || !backed, "round {round}: two lead");
+            let has_lease = world.at(old).has_leader_lease(SHARD, lease);
+            assert!(next.is_none() || !has_lease, "round {round}: two lead");
             next
         })
         .await;
@@ -86,8 +86,8 @@ async fn nobody_backs_a_leader_once_another_leads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_that_frees_no_entry_still_takes_a_checkpoint() {
-    let world = founded(Duration::ZERO).await;
+async fn release_without_new_entries_still_checkpoints() {
+    let world = cluster_with_sync_delay(Duration::ZERO).await;
     let (leader, _) = world.leader().await;
     for payload in ["first", "second"] {
         world.propose(payload).await;
@@ -103,9 +103,9 @@ async fn a_release_that_frees_no_entry_still_takes_a_checkpoint() {
 
 /// The others' disks commit an entry, and the leader applies it before its own disk has it.
 #[tokio::test(start_paused = true)]
-async fn a_checkpoint_waits_for_the_entries_that_it_covers() {
+async fn checkpoint_waits_for_covered_entries_to_sync() {
     let sync = Duration::from_millis(150);
-    let world = founded(Duration::ZERO).await;
+    let world = cluster_with_sync_delay(Duration::ZERO).await;
     let (leader, term) = world.leader().await;
     world.nodes[&leader].disk.set_sync_delay(sync);
     let (proposed, before) = (Instant::now(), world.seen(leader).last);

@@ -7,13 +7,13 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_transport::TrafficClass;
 
-use super::world::{SHARD, World, bytes, eventually, texts};
+use super::world::{SHARD, ShardCluster, bytes, eventually, texts};
 use crate::in_order::use_up_budget;
 use crate::{ChangeError, Leadership};
 
 #[tokio::test(start_paused = true)]
-async fn what_is_proposed_is_applied_everywhere_in_order() {
-    let world = World::founded(&[1, 2, 3]).await;
+async fn proposals_are_applied_on_all_replicas_in_order() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let (leader, term) = world.leader().await;
     let expected: Vec<String> = (0..300).map(|n| format!("m{n}")).collect();
     for payload in &expected {
@@ -24,7 +24,7 @@ async fn what_is_proposed_is_applied_everywhere_in_order() {
         [1, 2, 3].iter().all(all).then_some(())
     })
     .await;
-    let entries = world.equal(&[1, 2, 3]).await;
+    let entries = world.converged(&[1, 2, 3]).await;
     assert_eq!(texts(&entries), expected);
     assert!(entries.iter().all(|(_, of, _)| *of == term));
     for node in [1, 2, 3] {
@@ -53,8 +53,8 @@ async fn what_is_proposed_is_applied_everywhere_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_entries_go_whole() {
-    let world = World::founded(&[1, 2, 3]).await;
+async fn large_entries_replicate_intact() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let (leader, term) = world.leader().await;
     let sizes = [3 << 20, 10, 256 << 10, 256 << 10, 1, 70_000, 5 << 20, 100];
     for (at, size) in sizes.into_iter().enumerate() {
@@ -66,21 +66,21 @@ async fn large_entries_go_whole() {
         [1, 2, 3].iter().all(all).then_some(())
     })
     .await;
-    for (at, (_, _, payload)) in world.equal(&[1, 2, 3]).await.iter().enumerate() {
+    for (at, (_, _, payload)) in world.converged(&[1, 2, 3]).await.iter().enumerate() {
         assert_eq!(payload.len(), sizes[at]);
         assert!(payload.iter().all(|byte| *byte == at as u8 + 1));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_leads_soon_when_the_leader_dies() {
-    let mut world = World::founded(&[1, 2, 3]).await;
+async fn successor_is_elected_soon_after_leader_dies() {
+    let mut world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let mut slowest = Duration::ZERO;
     for round in 0..12 {
         let (leader, term) = world.leader().await;
         world.propose(&format!("before {round}")).await;
-        let flying: Vec<String> = (0..8).map(|n| format!("flying {round} {n}")).collect();
-        for payload in &flying {
+        let in_flight: Vec<String> = (0..8).map(|n| format!("flying {round} {n}")).collect();
+        for payload in &in_flight {
             assert!(world.at(leader).propose(SHARD, term, bytes(payload)));
         }
         tokio::time::sleep(Duration::from_micros(round * 300)).await;
@@ -89,16 +89,16 @@ async fn another_leads_soon_when_the_leader_dies() {
         world.propose(&format!("after {round}")).await;
         slowest = slowest.max(killed.elapsed());
         let others = world.running();
-        let texts = texts(&world.equal(&others).await);
-        let taken = flying.iter().filter(|payload| texts.contains(payload));
+        let texts = texts(&world.converged(&others).await);
+        let taken = in_flight.iter().filter(|payload| texts.contains(payload));
         let taken: Vec<_> = taken.collect();
         assert_eq!(
             taken,
-            flying.iter().take(taken.len()).collect::<Vec<_>>(),
+            in_flight.iter().take(taken.len()).collect::<Vec<_>>(),
             "what is applied is a beginning"
         );
         world.start(leader, None).await;
-        world.equal(&[1, 2, 3]).await;
+        world.converged(&[1, 2, 3]).await;
         // Until then it does not vote.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -107,28 +107,28 @@ async fn another_leads_soon_when_the_leader_dies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_cut_off_is_told_and_what_it_proposed_is_lost() {
-    let world = World::founded(&[1, 2, 3]).await;
+async fn partitioned_leader_steps_down_and_loses_its_proposals() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let (old, term) = world.leader().await;
     let lease = Duration::from_millis(200);
     world.propose("before").await;
-    assert!(world.at(old).backed_within(SHARD, lease));
+    assert!(world.at(old).has_leader_lease(SHARD, lease));
     let others: Vec<u64> = [1, 2, 3].into_iter().filter(|node| *node != old).collect();
     for other in &others {
-        assert!(!world.at(*other).backed_within(SHARD, lease));
+        assert!(!world.at(*other).has_leader_lease(SHARD, lease));
     }
     world.isolate(old);
     assert!(world.at(old).propose(SHARD, term, bytes("lost")));
-    let mut backed = true;
+    let mut had_lease = true;
     let elected = eventually("another leads", || {
-        let still = world.at(old).backed_within(SHARD, lease);
-        assert!(backed || !still, "what is not backed stays so");
-        backed = still;
+        let still = world.at(old).has_leader_lease(SHARD, lease);
+        assert!(had_lease || !still, "what is not backed stays so");
+        had_lease = still;
         let led = |node: &&u64| world.leading(**node).is_some();
         others.iter().find(led).copied()
     })
     .await;
-    assert!(!world.at(old).backed_within(SHARD, lease));
+    assert!(!world.at(old).has_leader_lease(SHARD, lease));
     let newer = world.leading(elected).unwrap();
     assert!(newer > term);
     assert!(world.at(elected).propose(SHARD, newer, bytes("kept")));
@@ -143,15 +143,15 @@ async fn a_leader_that_is_cut_off_is_told_and_what_it_proposed_is_lost() {
     })
     .await;
     world.propose("after").await;
-    let entries = world.equal(&[1, 2, 3]).await;
+    let entries = world.converged(&[1, 2, 3]).await;
     assert_eq!(texts(&entries), ["before", "kept", "after"]);
 }
 
 /// openraft refuses entries once no majority has answered for a lease, but leads on: the replica must hear of it, and what comes
 /// behind what was refused must not be stored, though a majority is there again.
 #[tokio::test(start_paused = true)]
-async fn a_term_in_which_an_entry_was_refused_is_given_up() {
-    let world = World::founded(&[1, 2, 3]).await;
+async fn rejected_entry_fences_term() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     for round in 0..5 {
         let (old, term) = world.leader().await;
         assert!(
@@ -167,7 +167,7 @@ async fn a_term_in_which_an_entry_was_refused_is_given_up() {
         world.isolate(old);
         let lease = Duration::from_millis(200);
         eventually("no majority has answered for a lease", || {
-            (!world.at(old).backed_within(SHARD, lease)).then_some(())
+            (!world.at(old).has_leader_lease(SHARD, lease)).then_some(())
         })
         .await;
         assert_eq!(world.leading(old), Some(term), "nobody was elected yet");
@@ -186,7 +186,7 @@ async fn a_term_in_which_an_entry_was_refused_is_given_up() {
         assert!(!world.at(old).propose(SHARD, term, bytes("refused")));
         let (_, newer) = world.leader().await;
         assert!(newer > term);
-        let entries = world.equal(&[1, 2, 3]).await;
+        let entries = world.converged(&[1, 2, 3]).await;
         assert_eq!(entries.len(), round + 1, "{:?}", texts(&entries));
     }
 }
@@ -194,11 +194,11 @@ async fn a_term_in_which_an_entry_was_refused_is_given_up() {
 /// Of five voters two may have an entry that is neither committed nor lost: the one that proposed
 /// it has another leader's in its place, and is sent it again by a third leader.
 #[tokio::test(start_paused = true)]
-async fn an_entry_comes_back_whole_to_the_leader_that_proposed_it() {
+async fn overwritten_entry_returns_intact_to_its_proposer() {
     let all = [1, 2, 3, 4, 5];
-    let world = World::founded(&all).await;
+    let world = ShardCluster::bootstrapped(&all).await;
     world.propose("before").await;
-    world.equal(&all).await;
+    world.converged(&all).await;
     let (first, term) = world.leader().await;
     let others: Vec<u64> = all.into_iter().filter(|node| *node != first).collect();
     let [second, rest @ ..] = &others[..] else {
@@ -215,7 +215,7 @@ async fn an_entry_comes_back_whole_to_the_leader_that_proposed_it() {
 
     // The entry reaches one other; the rest elect a leader that none of them hears of entries from.
     for (from, to) in [(a, b), (a, c), (b, c)] {
-        world.net.bar_entries(NodeId(from), NodeId(to));
+        world.net.drop_entries(NodeId(from), NodeId(to));
     }
     world
         .net
@@ -234,22 +234,22 @@ async fn an_entry_comes_back_whole_to_the_leader_that_proposed_it() {
     world.net.link_only(&[(first, third)]);
     eventually("its own took the place of the entry", || stored(first, "")).await;
 
-    world.net.let_entries_pass();
+    world.net.stop_dropping_entries();
     let rest: Vec<u64> = rest.iter().copied().filter(|node| *node != third).collect();
     let majority = [(*second, rest[0]), (*second, rest[1]), (rest[0], rest[1])];
     world.net.link_only(&majority);
     eventually("who has the entry leads", || world.leading(*second)).await;
 
     world.net.heal();
-    let entries = world.equal(&all).await;
+    let entries = world.converged(&all).await;
     assert_eq!(texts(&entries), ["before", "kept"]);
 }
 
 /// A replica that has backed a leader and was restarted at once must not help another to be elected
 /// while the leader counts on it.
 #[tokio::test(start_paused = true)]
-async fn a_restarted_replica_keeps_to_the_lease_that_it_gave() {
-    let mut world = World::founded(&[1, 2, 3]).await;
+async fn restarted_replica_honours_leader_lease() {
+    let mut world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let lease = Duration::from_millis(200);
     let mut elections = 0;
     for round in 0..10 {
@@ -267,7 +267,7 @@ async fn a_restarted_replica_keeps_to_the_lease_that_it_gave() {
                 .into_iter()
                 .any(|node| world.leading(node).is_some_and(|newer| newer > term));
             assert!(
-                !(other && world.at(leader).backed_within(SHARD, lease)),
+                !(other && world.at(leader).has_leader_lease(SHARD, lease)),
                 "round {round}: two lead"
             );
             elections += usize::from(other);
@@ -283,8 +283,8 @@ async fn a_restarted_replica_keeps_to_the_lease_that_it_gave() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_is_handed_over_under_load() {
-    let world = World::founded(&[1, 2, 3]).await;
+async fn leadership_transfers_under_load() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let mut number = 0;
     for round in 0..9 {
         let (leader, term) = world.leader().await;
@@ -306,7 +306,7 @@ async fn leadership_is_handed_over_under_load() {
         assert!(took < Duration::from_millis(100), "round {round}: {took:?}");
         assert!(newer > term);
         transfer.await.unwrap().unwrap();
-        let entries = world.equal(&[1, 2, 3]).await;
+        let entries = world.converged(&[1, 2, 3]).await;
         let of_term = entries.iter().filter(|(_, of, _)| *of == term).count();
         assert!(of_term > 0, "round {round} proposed nothing");
         let gone = (0..number).filter(|n| {
@@ -352,11 +352,13 @@ async fn leadership_is_handed_over_under_load() {
 
 /// A far replica always lacks the entries that are on their way to it.
 #[tokio::test(start_paused = true)]
-async fn a_far_replica_is_given_a_busy_shard() {
-    let world = World::founded(&[1, 2, 3]).await;
+async fn busy_shard_transfers_to_high_latency_replica() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let (leader, term) = world.leader().await;
     let far = leader % 3 + 1;
-    world.net.set_far(NodeId(far), Duration::from_millis(30));
+    world
+        .net
+        .set_extra_latency(NodeId(far), Duration::from_millis(30));
     let (began, mut transfer) = (Instant::now(), None);
     eventually("the far one leads", || {
         let shards = world.at(leader);
@@ -380,8 +382,8 @@ async fn a_far_replica_is_given_a_busy_shard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_whose_disk_fails_stops_alone() {
-    let world = World::founded(&[1, 2, 3]).await;
+async fn disk_failure_stops_only_that_replica() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let (leader, _) = world.leader().await;
     world.propose("before").await;
     world.nodes[&leader].disk.fail_syncs(1);
@@ -408,16 +410,16 @@ async fn a_replica_whose_disk_fails_stops_alone() {
         entries.iter().any(|(_, _, p)| p == "after").then_some(())
     })
     .await;
-    world.equal(&others).await;
+    world.converged(&others).await;
 }
 
 /// Committed entries that openraft does not get count as applied with it.
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_lacks_a_committed_entry_stops_and_names_it() {
+async fn missing_committed_entry_stops_replica_with_its_index() {
     let all = [1, 2, 3, 4, 5];
-    let world = World::founded(&all).await;
+    let world = ShardCluster::bootstrapped(&all).await;
     world.propose("before").await;
-    world.equal(&all).await;
+    world.converged(&all).await;
     let (leader, term) = world.leader().await;
     let one = leader % 5 + 1;
     let at = world.seen(leader).last.unwrap() + 1;
@@ -439,15 +441,15 @@ async fn a_replica_that_lacks_a_committed_entry_stops_and_names_it() {
     let named = format!("log entry {} of group", at + 1);
     assert!(failure.contains(&named), "{failure}");
     let others: Vec<u64> = all.into_iter().filter(|node| *node != one).collect();
-    let entries = world.equal(&others).await;
+    let entries = world.converged(&others).await;
     assert_eq!(texts(&entries), ["before", "missing"]);
 }
 
 /// A task that has done much in one turn is to give way, and is told by each channel that it is not
 /// ready.
 #[tokio::test(start_paused = true)]
-async fn entries_keep_their_order_whatever_the_proposing_task_did_before() {
-    let world = World::founded(&[1]).await;
+async fn proposals_keep_order_with_exhausted_task_budget() {
+    let world = ShardCluster::bootstrapped(&[1]).await;
     let (leader, term) = world.leader().await;
     use_up_budget().await;
     assert!(world.at(leader).propose(SHARD, term, bytes("first")));
@@ -462,8 +464,8 @@ async fn entries_keep_their_order_whatever_the_proposing_task_did_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_heartbeat_is_sent_whatever_its_task_did_before() {
-    let world = World::founded(&[1, 2, 3]).await;
+async fn heartbeat_is_sent_with_exhausted_task_budget() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let (leader, _) = world.leader().await;
     let sent = || world.net.bytes(TrafficClass::ShardHeartbeat);
     // Between two that come by themselves.
@@ -472,16 +474,16 @@ async fn a_heartbeat_is_sent_whatever_its_task_did_before() {
     tokio::time::sleep(Duration::from_millis(10)).await;
     let before = sent();
     use_up_budget().await;
-    world.at(leader).group(SHARD).unwrap().beat();
+    world.at(leader).group(SHARD).unwrap().heartbeat_tick();
     tokio::time::sleep(Duration::from_millis(10)).await;
     assert!(sent() > before);
 }
 
 #[tokio::test(start_paused = true)]
-async fn followers_hear_of_a_commit_without_a_request_for_it() {
-    let world = World::founded(&[1, 2, 3]).await;
+async fn followers_learn_commit_without_extra_request() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     world.propose("first").await;
-    world.equal(&[1, 2, 3]).await;
+    world.converged(&[1, 2, 3]).await;
     let (leader, term) = world.leader().await;
     for node in world.nodes.values() {
         node.disk.set_sync_delay(Duration::from_millis(50));

@@ -8,10 +8,10 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use warren_model::NodeId;
 
-use super::world::{SHARD, World, bytes};
+use super::world::{SHARD, ShardCluster, bytes};
 
 /// Proposes on every node that leads, and notes what was taken in which term.
-fn propose(world: &World, proposed: &mut BTreeMap<u64, u64>) {
+fn propose(world: &ShardCluster, proposed: &mut BTreeMap<u64, u64>) {
     for node in world.running() {
         let Some(term) = world.leading(node) else {
             continue;
@@ -28,7 +28,7 @@ fn propose(world: &World, proposed: &mut BTreeMap<u64, u64>) {
 
 async fn run(seed: u64) -> (usize, u64) {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut world = World::new();
+    let mut world = ShardCluster::new();
     world.seed = seed;
     for node in 1..=3 {
         world.start(node, Some(&[1, 2, 3])).await;
@@ -69,7 +69,7 @@ async fn run(seed: u64) -> (usize, u64) {
         }
     }
     world.propose("end").await;
-    let entries = world.equal(&[1, 2, 3]).await;
+    let entries = world.converged(&[1, 2, 3]).await;
     let mut applied: BTreeMap<u64, u64> = BTreeMap::new();
     for (_, term, payload) in &entries {
         if payload == "end" {
@@ -89,7 +89,7 @@ async fn run(seed: u64) -> (usize, u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_apply_the_same_and_of_each_term_a_beginning() {
+async fn replicas_apply_equal_prefix_of_each_term_under_faults() {
     let (mut applied, mut lost) = (0, 0);
     for seed in 1..=5 {
         let (more, less) = run(seed).await;
@@ -104,6 +104,6 @@ async fn all_apply_the_same_and_of_each_term_a_beginning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_seed_is_one_story() {
+async fn equal_seeds_give_equal_runs() {
     assert_eq!(run(77).await, run(77).await);
 }

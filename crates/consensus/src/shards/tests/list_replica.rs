@@ -15,7 +15,7 @@ use crate::{Committed, Leadership, Replica};
 
 /// The calls that a replica got and its state, in the order of its channel.
 #[derive(Default, Clone, Debug)]
-pub(super) struct Seen {
+pub(super) struct ReplicaState {
     /// Payloads with their index and term, of the state's whole life.
     pub(super) entries: Vec<(u64, u64, Bytes)>,
     /// The index given last.
@@ -27,7 +27,7 @@ pub(super) struct Seen {
     pub(super) installs: u64,
 }
 
-impl Seen {
+impl ReplicaState {
     /// The term to propose in, if it leads.
     pub(super) fn leading(&self) -> Option<u64> {
         match self.leadership.last()? {
@@ -41,7 +41,7 @@ pub(super) struct ListReplica {
     shard: ShardId,
     store: Arc<dyn StateStore>,
     calls: mpsc::UnboundedSender<Call>,
-    pub(super) seen: Arc<Mutex<Seen>>,
+    pub(super) seen: Arc<Mutex<ReplicaState>>,
 }
 
 type Done = oneshot::Sender<Result<(), StorageError>>;
@@ -49,7 +49,7 @@ type Done = oneshot::Sender<Result<(), StorageError>>;
 enum Call {
     Apply(Vec<Committed>),
     Checkpoint(Bytes, Done),
-    View(oneshot::Sender<Result<Scan, StorageError>>),
+    Snapshot(oneshot::Sender<Result<Scan, StorageError>>),
     Stage(Vec<(Bytes, Bytes)>, bool, Done),
     Install(Bytes, Done),
     Forget(Done),
@@ -73,7 +73,7 @@ fn restored((key, value): (Bytes, Bytes)) -> (u64, u64, Bytes) {
 
 impl ListReplica {
     pub(super) fn open(shard: ShardId, store: Arc<dyn StateStore>) -> Arc<Self> {
-        let mut seen = Seen::default();
+        let mut seen = ReplicaState::default();
         let (from, until) = (key(shard, b'e', &[]), key(shard, b'f', &[]));
         for record in store
             .scan_range(Space::Message, &from, Some(&until))
@@ -106,13 +106,13 @@ impl ListReplica {
         &self,
         call: impl FnOnce(oneshot::Sender<Result<T, StorageError>>) -> Call,
     ) -> BoxFuture<'static, Result<T, StorageError>> {
-        let (done, answer) = oneshot::channel();
+        let (done, result) = oneshot::channel();
         drop(self.calls.send(call(done)));
-        async move { answer.await.unwrap_or(Err(StorageError::Closed)) }.boxed()
+        async move { result.await.unwrap_or(Err(StorageError::Closed)) }.boxed()
     }
 }
 
-fn handle(shard: ShardId, store: &dyn StateStore, seen: &Mutex<Seen>, call: Call) {
+fn handle(shard: ShardId, store: &dyn StateStore, seen: &Mutex<ReplicaState>, call: Call) {
     let mut seen = seen.lock();
     match call {
         Call::Apply(entries) => {
@@ -139,7 +139,7 @@ fn handle(shard: ShardId, store: &dyn StateStore, seen: &Mutex<Seen>, call: Call
             let written = store.write(Space::Message, batch);
             drop(done.send(written.and_then(|()| store.sync())));
         }
-        Call::View(view) => {
+        Call::Snapshot(reply) => {
             let last = (
                 Bytes::new(),
                 seen.last.unwrap().to_be_bytes().to_vec().into(),
@@ -148,7 +148,7 @@ fn handle(shard: ShardId, store: &dyn StateStore, seen: &Mutex<Seen>, call: Call
                 .into_iter()
                 .chain(seen.entries.iter().map(stored))
                 .collect();
-            drop(view.send(Ok(Box::new(records.into_iter().map(Ok)))));
+            drop(reply.send(Ok(Box::new(records.into_iter().map(Ok)))));
         }
         Call::Stage(records, first, done) => {
             let mut batch = Vec::new();
@@ -195,7 +195,7 @@ fn handle(shard: ShardId, store: &dyn StateStore, seen: &Mutex<Seen>, call: Call
             drop(done.send(written.and_then(|()| store.sync())));
         }
         Call::Forget(done) => {
-            *seen = Seen::default();
+            *seen = ReplicaState::default();
             let all = Write::DeleteRange(key(shard, b'a', &[]), key(shard, b'z', &[]));
             let written = store.write(Space::Message, vec![all]);
             drop(done.send(written.and_then(|()| store.sync())));
@@ -223,8 +223,8 @@ impl Replica for ListReplica {
         self.call(|done| Call::Checkpoint(position, done))
     }
 
-    fn view(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
-        self.call(Call::View)
+    fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
+        self.call(Call::Snapshot)
     }
 
     fn stage(
@@ -239,7 +239,7 @@ impl Replica for ListReplica {
         self.call(|done| Call::Install(position, done))
     }
 
-    fn forget(&self) -> BoxFuture<'static, Result<(), StorageError>> {
+    fn delete_state(&self) -> BoxFuture<'static, Result<(), StorageError>> {
         self.call(Call::Forget)
     }
 

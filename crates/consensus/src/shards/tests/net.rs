@@ -13,7 +13,7 @@ use warren_model::NodeId;
 use warren_transport::{Frame, PeerAddress, RequestError, TrafficClass};
 
 use crate::Shards;
-use crate::wire::{Answer, Wire};
+use crate::wire::{ReplySender, Wire};
 
 const LATENCY: Duration = Duration::from_micros(500);
 /// After so long without a sign of the other side a link is down.
@@ -32,12 +32,12 @@ struct State {
     /// Pairs, lesser id first, that nothing passes between, and since when.
     cut: BTreeMap<(NodeId, NodeId), Instant>,
     /// Pairs that entries get lost between; votes and heartbeats pass.
-    barred: BTreeSet<(NodeId, NodeId)>,
+    dropping_entries: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose process is gone, and since when.
     gone: BTreeMap<NodeId, Instant>,
     queues: BTreeMap<(NodeId, NodeId, u8), Queue>,
     /// The extra delay to these nodes and back, each way.
-    far: BTreeMap<NodeId, Duration>,
+    extra_latency: BTreeMap<NodeId, Duration>,
     /// Bytes that were sent on each class.
     sent: BTreeMap<u8, usize>,
 }
@@ -66,7 +66,7 @@ impl Net {
             state.gone.remove(&node);
             state.nodes.insert(node, shards.clone());
         }
-        shards.start_on(Arc::new(End {
+        shards.start_on(Arc::new(Endpoint {
             net: Arc::clone(self),
             me: node,
         }));
@@ -111,24 +111,25 @@ impl Net {
     }
 
     /// Entries get lost between two nodes from now on; votes and heartbeats pass.
-    pub(super) fn bar_entries(&self, a: NodeId, b: NodeId) {
-        self.state.lock().barred.insert(pair(a, b));
+    pub(super) fn drop_entries(&self, a: NodeId, b: NodeId) {
+        self.state.lock().dropping_entries.insert(pair(a, b));
     }
 
     /// Entries pass everywhere again.
-    pub(super) fn let_entries_pass(&self) {
-        self.state.lock().barred.clear();
+    pub(super) fn stop_dropping_entries(&self) {
+        self.state.lock().dropping_entries.clear();
     }
 
     /// It takes so much longer to a node, and back, from now on.
-    pub(super) fn set_far(&self, node: NodeId, by: Duration) {
-        self.state.lock().far.insert(node, by);
+    pub(super) fn set_extra_latency(&self, node: NodeId, by: Duration) {
+        self.state.lock().extra_latency.insert(node, by);
     }
 
     fn latency(&self, a: NodeId, b: NodeId) -> Duration {
         let state = self.state.lock();
-        let far = [a, b].map(|node| state.far.get(&node).copied().unwrap_or_default());
-        LATENCY + far[0] + far[1]
+        let extra_latency =
+            [a, b].map(|node| state.extra_latency.get(&node).copied().unwrap_or_default());
+        LATENCY + extra_latency[0] + extra_latency[1]
     }
 
     pub(super) fn heal(&self) {
@@ -216,12 +217,12 @@ impl Net {
             return;
         };
         if matches!(class, TrafficClass::Shard)
-            && self.state.lock().barred.contains(&pair(from, to))
+            && self.state.lock().dropping_entries.contains(&pair(from, to))
         {
             return;
         }
         let (net, runtime) = (Arc::clone(self), tokio::runtime::Handle::current());
-        let answer = Answer::Call(Box::new(move |frame| {
+        let reply_to = ReplySender::Call(Box::new(move |frame| {
             drop(runtime.spawn(async move {
                 tokio::time::sleep(net.latency(to, from)).await;
                 if net.passes(to, from).is_some() {
@@ -229,7 +230,7 @@ impl Net {
                 }
             }));
         }));
-        shards.serve(from, class, frame, answer);
+        shards.serve(from, class, frame, reply_to);
     }
 
     pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
@@ -237,12 +238,12 @@ impl Net {
     }
 }
 
-struct End {
+struct Endpoint {
     net: Arc<Net>,
     me: NodeId,
 }
 
-impl Wire for End {
+impl Wire for Endpoint {
     fn send(&self, _: NodeId, class: TrafficClass, _: Frame) {
         panic!("a message on {class:?}: shards send none");
     }
@@ -252,7 +253,7 @@ impl Wire for End {
         to: NodeId,
         class: TrafficClass,
         frame: Frame,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
         let (net, me) = (Arc::clone(&self.net), self.me);
         Box::pin(async move {
@@ -261,7 +262,7 @@ impl Wire for End {
             }
             let (reply, mut received) = oneshot::channel();
             net.post(me, to, class, frame, reply);
-            let until = Instant::now() + deadline;
+            let until = Instant::now() + timeout;
             let mut lost = false;
             while Instant::now() < until {
                 let step = (Instant::now() + Duration::from_millis(20)).min(until);

@@ -1,14 +1,14 @@
 //! Checkpoints, purges, restarts, and views for those who lack what was purged.
 
-use super::world::{SHARD, World, bytes, eventually, texts};
+use super::world::{SHARD, ShardCluster, bytes, eventually, texts};
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_goes_on_from_the_checkpoint() {
-    let mut world = World::founded(&[1, 2, 3]).await;
+async fn restart_resumes_from_checkpoint() {
+    let mut world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     for n in 0..50 {
         world.propose(&format!("m{n}")).await;
     }
-    let entries = world.equal(&[1, 2, 3]).await;
+    let entries = world.converged(&[1, 2, 3]).await;
     let through = entries[29].0;
     for node in [1, 2, 3] {
         world.at(node).release(SHARD, through);
@@ -28,7 +28,7 @@ async fn a_restart_goes_on_from_the_checkpoint() {
     for n in 50..60 {
         world.propose(&format!("m{n}")).await;
     }
-    world.equal(&[1, 2, 3]).await;
+    world.converged(&[1, 2, 3]).await;
     for node in [1, 2, 3] {
         world.power_off(node).await;
     }
@@ -38,15 +38,15 @@ async fn a_restart_goes_on_from_the_checkpoint() {
         assert_eq!(world.seen(node).entries.len(), 50);
     }
     world.propose("m60").await;
-    let entries = world.equal(&[1, 2, 3]).await;
+    let entries = world.converged(&[1, 2, 3]).await;
     let expected: Vec<String> = (0..=60).map(|n| format!("m{n}")).collect();
     assert_eq!(texts(&entries), expected);
     assert!((1..=3).all(|node| world.seen(node).installs == 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_single_replica_that_loses_power_has_everything_applied() {
-    let mut world = World::founded(&[1]).await;
+async fn single_replica_keeps_applied_entries_after_power_loss() {
+    let mut world = ShardCluster::bootstrapped(&[1]).await;
     for round in 0..5 {
         for n in 0..10 {
             world.propose(&format!("{round} {n}")).await;
@@ -62,18 +62,18 @@ async fn a_single_replica_that_loses_power_has_everything_applied() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_lacks_purged_entries_gets_a_view() {
-    let mut world = World::founded(&[1, 2, 3]).await;
+async fn replica_behind_purged_log_gets_snapshot() {
+    let mut world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let (leader, _) = world.leader().await;
     let away = leader % 3 + 1;
     world.propose("early").await;
-    world.equal(&[1, 2, 3]).await;
+    world.converged(&[1, 2, 3]).await;
     world.power_off(away).await;
     // A view of more than one part.
     for n in 0..20 {
         world.propose(&format!("{n} {}", "x".repeat(50_000))).await;
     }
-    world.equal(&world.running()).await;
+    world.converged(&world.running()).await;
     let (leader, _) = world.leader().await;
     let last = world.seen(leader).last.unwrap();
     for node in world.running() {
@@ -88,7 +88,7 @@ async fn who_lacks_purged_entries_gets_a_view() {
     }
     world.start(away, None).await;
     world.propose("late").await;
-    let entries = world.equal(&[1, 2, 3]).await;
+    let entries = world.converged(&[1, 2, 3]).await;
     assert_eq!(entries.len(), 22);
     assert_eq!(world.seen(away).installs, 1);
     eventually("the leader knows that it has it", || {
@@ -101,13 +101,13 @@ async fn who_lacks_purged_entries_gets_a_view() {
     world.power_off(away).await;
     world.start(away, None).await;
     world.propose("later").await;
-    assert_eq!(world.equal(&[1, 2, 3]).await.len(), 23);
+    assert_eq!(world.converged(&[1, 2, 3]).await.len(), 23);
     assert_eq!(world.seen(away).installs, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_that_does_not_fit_its_log_is_refused() {
-    let mut world = World::founded(&[1]).await;
+async fn open_fails_when_state_is_behind_purged_log() {
+    let mut world = ShardCluster::bootstrapped(&[1]).await;
     for n in 0..10 {
         world.propose(&format!("m{n}")).await;
     }
@@ -120,7 +120,7 @@ async fn a_state_that_does_not_fit_its_log_is_refused() {
     world.kill(1).await;
     let storage = std::sync::Arc::new(world.nodes[&1].disk.open());
     let config = crate::ShardsConfig::new(warren_model::NodeId(1), 1);
-    let shards = crate::Shards::new(config, crate::Editions::unwitnessed(storage));
+    let shards = crate::Shards::new(config, crate::DataGenerations::unchecked(storage));
     // A replica of nothing.
     let other = warren_storage::memory::Disk::new();
     let empty = warren_storage::Storage::state(&other.open());
@@ -133,13 +133,13 @@ async fn a_state_that_does_not_fit_its_log_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_halted_replica_keeps_what_it_has_and_takes_no_part_until_it_is_started_again() {
-    let mut world = World::founded(&[1, 2, 3]).await;
-    let said: Vec<String> = (0..10).map(|n| format!("m{n}")).collect();
-    for payload in &said {
+async fn halted_replica_keeps_data_and_is_inactive_until_restart() {
+    let mut world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
+    let payloads: Vec<String> = (0..10).map(|n| format!("m{n}")).collect();
+    for payload in &payloads {
         world.propose(payload).await;
     }
-    world.equal(&[1, 2, 3]).await;
+    world.converged(&[1, 2, 3]).await;
     let (leader, term) = world.leader().await;
     let (halted, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     world.at(halted).halt(SHARD).await;
@@ -154,7 +154,7 @@ async fn a_halted_replica_keeps_what_it_has_and_takes_no_part_until_it_is_starte
     world.kill(halted).await;
     world.start(halted, None).await;
     world.propose("heard").await;
-    let entries = texts(&world.equal(&[leader, halted]).await);
-    assert_eq!(entries[..10], said);
+    let entries = texts(&world.converged(&[leader, halted]).await);
+    assert_eq!(entries[..10], payloads);
     assert_eq!(world.seen(halted).installs, 0, "its log was there");
 }

@@ -10,14 +10,14 @@ use warren_model::{NodeId, ShardId};
 use warren_storage::memory::{Completion, Disk};
 use warren_storage::{LogStore, Storage};
 
-use super::list_replica::{ListReplica, Seen};
+use super::list_replica::{ListReplica, ReplicaState};
 use super::net::Net;
-use crate::{Editions, Shards, ShardsConfig};
+use crate::{DataGenerations, Shards, ShardsConfig};
 
-pub(super) const DEADLINE: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const SHARD: ShardId = ShardId(3);
 
-pub(super) struct World {
+pub(super) struct ShardCluster {
     pub(super) net: Arc<Net>,
     pub(super) nodes: BTreeMap<u64, Node>,
     starts: u64,
@@ -47,7 +47,7 @@ pub(super) fn ids(nodes: &[u64]) -> Vec<NodeId> {
     nodes.iter().copied().map(NodeId).collect()
 }
 
-impl World {
+impl ShardCluster {
     pub(super) fn new() -> Self {
         // Shows the story with RUST_LOG=warren_consensus=debug; a second test finds it set up.
         drop(
@@ -65,7 +65,7 @@ impl World {
     }
 
     /// Nodes that found the shard together; one leads.
-    pub(super) async fn founded(nodes: &[u64]) -> Self {
+    pub(super) async fn bootstrapped(nodes: &[u64]) -> Self {
         let mut world = Self::new();
         for node in nodes {
             world.start(*node, Some(nodes)).await;
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// Starts a node, with the disk that it had.
-    pub(super) async fn start(&mut self, node: u64, found: Option<&[u64]>) {
+    pub(super) async fn start(&mut self, node: u64, bootstrap_members: Option<&[u64]>) {
         self.starts += 1;
         let seed = self.seed * 1_000 + self.starts;
         let entry = self.nodes.entry(node).or_insert_with(|| Node {
@@ -87,11 +87,11 @@ impl World {
         entry.log = Some(storage.log());
         let replica = ListReplica::open(SHARD, storage.state());
         let mut config = ShardsConfig::new(NodeId(node), seed);
-        config.catch_up_deadline = Duration::from_secs(3);
-        let shards = Shards::new(config, Editions::unwitnessed(storage));
+        config.catch_up_timeout = Duration::from_secs(3);
+        let shards = Shards::new(config, DataGenerations::unchecked(storage));
         self.net.add(NodeId(node), &shards);
         shards
-            .open(SHARD, replica.clone(), found.map(ids))
+            .open(SHARD, replica.clone(), bootstrap_members.map(ids))
             .await
             .unwrap();
         entry.running = Some((shards, replica));
@@ -130,7 +130,7 @@ impl World {
         &self.nodes[&node].running.as_ref().unwrap().0
     }
 
-    pub(super) fn seen(&self, node: u64) -> Seen {
+    pub(super) fn seen(&self, node: u64) -> ReplicaState {
         self.nodes[&node]
             .running
             .as_ref()
@@ -176,7 +176,7 @@ impl World {
 
     /// Proposes on the leader, and waits until it is applied there.
     pub(super) async fn propose(&self, payload: &str) {
-        let until = Instant::now() + DEADLINE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let (leader, term) = self.leader().await;
             if self.at(leader).propose(SHARD, term, bytes(payload)) {
@@ -197,7 +197,7 @@ impl World {
     }
 
     /// Waits until all these have applied the same, and returns it.
-    pub(super) async fn equal(&self, nodes: &[u64]) -> Vec<(u64, u64, Bytes)> {
+    pub(super) async fn converged(&self, nodes: &[u64]) -> Vec<(u64, u64, Bytes)> {
         eventually("all have applied the same", || {
             let last = |node: &u64| {
                 let (_, replica) = self.nodes[node].running.as_ref().unwrap();
@@ -228,13 +228,16 @@ pub(super) fn texts(entries: &[(u64, u64, Bytes)]) -> Vec<String> {
 }
 
 /// Waits for a condition, in virtual time.
-pub(super) async fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + DEADLINE;
+pub(super) async fn eventually<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let until = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = check() {
             return value;
         }
-        assert!(Instant::now() < until, "not within {DEADLINE:?}: {what}");
+        assert!(
+            Instant::now() < until,
+            "not within {TIMEOUT:?}: {description}"
+        );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

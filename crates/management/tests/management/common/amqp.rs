@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use warren_node::{Node, Origin};
+use warren_node::{ConnectionOrigin, Node};
 use warren_protocol::{
     ConnectionOpen, ConnectionStartOk, ConnectionTuneOk, FrameKind, Method, PROTOCOL_HEADER,
     ShortStr, Table, parse_frame,
 };
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub struct Amqp {
+pub struct AmqpClient {
     stream: DuplexStream,
     incoming: Vec<u8>,
 }
 
-impl Amqp {
+impl AmqpClient {
     /// Logs in as guest, to the virtual host `/`, and opens channel 1.
     pub async fn open(node: &Arc<Node>) -> Self {
         Self::open_from(node, "127.0.0.1:5").await
@@ -29,13 +29,13 @@ impl Amqp {
 
     /// The same as another user, whose name and password these are.
     pub async fn open_as(node: &Arc<Node>, peer: &str, [user, password]: [&str; 2]) -> Self {
-        let (stream, far) = tokio::io::duplex(1 << 16);
-        let origin = Origin {
+        let (stream, server_end) = tokio::io::duplex(1 << 16);
+        let origin = ConnectionOrigin {
             peer: peer.parse().unwrap(),
             local: Some("127.0.0.1:5672".parse().unwrap()),
             tls: None,
         };
-        tokio::spawn(node.clone().serve_from(far, origin));
+        tokio::spawn(node.clone().serve_from(server_end, origin));
         let mut amqp = Self {
             stream,
             incoming: Vec::new(),
@@ -100,7 +100,7 @@ impl Amqp {
                 }
             }
             let read = self.stream.read_buf(&mut self.incoming);
-            let read = tokio::time::timeout(DEADLINE, read).await;
+            let read = tokio::time::timeout(TIMEOUT, read).await;
             assert_ne!(read.expect(name).unwrap(), 0, "closed before {name}");
         }
     }
@@ -116,7 +116,7 @@ impl Amqp {
                 return;
             }
             let read = self.stream.read_buf(&mut self.incoming);
-            let read = tokio::time::timeout(DEADLINE, read).await;
+            let read = tokio::time::timeout(TIMEOUT, read).await;
             assert_ne!(read.expect(name).unwrap(), 0, "closed before {name}");
         }
     }

@@ -18,11 +18,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tower::ServiceExt;
-use warren_node::{Config, Files, Node, Settings};
+use warren_node::{Config, Node, ProcessFiles, Settings};
 use warren_storage::memory::Disk;
 use warren_transport::{PeerAddress, SERVER_NAME, Tls, TokioNetwork};
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn tls(name: &str) -> Tls {
     let key = || KeyPair::generate_for(&PKCS_ED25519).unwrap();
@@ -68,20 +68,20 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
         amqp: "127.0.0.1:5672".into(),
         http: "127.0.0.1:15672".into(),
         listeners: Vec::new(),
-        files: Files {
+        files: ProcessFiles {
             data_dir: Some("/data".into()),
             config: vec!["/etc/warren.toml".into()],
             log: vec!["<stderr>".into()],
         },
         peers: std::iter::once(own.clone()).chain(others).collect(),
         rejoins: false,
-        may_be_copy: false,
+        may_be_restored: false,
         shards: 8,
         tls: tls("node1"),
         seed: None,
         settings,
         free_disk: None,
-        knows: warren_model::Level::NEWEST,
+        max_feature_level: warren_model::FeatureLevel::NEWEST,
         first_user: Some(("guest".into(), "guest".into())),
     };
     Node::start(
@@ -113,28 +113,29 @@ pub async fn ready() -> Api {
 pub async fn ready_with(settings: Settings) -> Api {
     let node = start_with(&[], settings).await;
     assert!(
-        node.metadata().wait_routable(DEADLINE).await,
+        node.metadata().wait_routable(TIMEOUT).await,
         "the node routes: {:?}",
         node.metadata().status()
     );
     // The founder's user comes after its lease.
-    let until = tokio::time::Instant::now() + DEADLINE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     // Then its shards get their leaders.
     let is_ready = || {
         let table = node.metadata().table().read();
-        let ownership = node.ownership(&table);
-        let led = ownership.shards() > 0 && ownership.of_shards().all(|leader| leader.is_some());
+        let ownership = node.queue_leaders(&table);
+        let led =
+            ownership.shards() > 0 && ownership.shard_leaders().all(|leader| leader.is_some());
         led && table.permission("guest", "/").is_some()
     };
     while !is_ready() {
-        assert!(tokio::time::Instant::now() < until, "guest is made");
+        assert!(tokio::time::Instant::now() < deadline, "guest is made");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    Api::of(node)
+    Api::for_node(node)
 }
 
 impl Api {
-    pub fn of(node: Arc<Node>) -> Self {
+    pub fn for_node(node: Arc<Node>) -> Self {
         Self {
             router: warren_management::router(node.clone()),
             node,
@@ -157,7 +158,7 @@ impl Api {
         }
     }
 
-    pub fn from(&self, peer: Option<&str>) -> Self {
+    pub fn with_peer(&self, peer: Option<&str>) -> Self {
         Self {
             peer: peer.map(|peer| peer.parse().unwrap()),
             ..self.clone()
@@ -219,19 +220,19 @@ impl Api {
     }
 
     /// The reason why a PUT is refused with 400.
-    pub async fn refused(&self, path: &str, body: Value) -> String {
-        let (status, _, answer) = self.send(Method::PUT, path, body.to_string()).await;
+    pub async fn put_expecting_400(&self, path: &str, body: Value) -> String {
+        let (status, _, response) = self.send(Method::PUT, path, body.to_string()).await;
         assert_eq!(
-            (status.as_u16(), &answer["error"]),
+            (status.as_u16(), &response["error"]),
             (400, &Value::from("bad_request")),
-            "{path} {body}: {answer}"
+            "{path} {body}: {response}"
         );
-        answer["reason"].as_str().unwrap().to_owned()
+        response["reason"].as_str().unwrap().to_owned()
     }
 
     pub async fn post(&self, path: &str, body: Value) -> (u16, HeaderMap, Value) {
-        let (status, headers, answer) = self.send(Method::POST, path, body.to_string()).await;
-        (status.as_u16(), headers, answer)
+        let (status, headers, response) = self.send(Method::POST, path, body.to_string()).await;
+        (status.as_u16(), headers, response)
     }
 
     pub async fn delete(&self, path: &str) -> u16 {
@@ -239,7 +240,7 @@ impl Api {
     }
 
     /// Requests with a header.
-    pub fn with(&self, header: &str, value: &str) -> Self {
+    pub fn with_header(&self, header: &str, value: &str) -> Self {
         Self {
             header: Some((header.to_owned(), value.to_owned())),
             ..self.clone()
@@ -248,7 +249,7 @@ impl Api {
 
     /// A DELETE with a header.
     pub async fn delete_with(&self, path: &str, header: &str, value: &str) -> u16 {
-        self.with(header, value).delete(path).await
+        self.with_header(header, value).delete(path).await
     }
 
     /// Status and body of a GET of a whole path.

@@ -4,14 +4,14 @@
 //! group's leader alone counts them: the sum over the cluster is right, whichever node leads.
 //! Cost: a lock for each of these; nothing a message.
 
-use crate::node::counters::meter::{MessageStats, Meter, rated};
+use crate::node::counters::meter::{MessageStats, Meter, count_and_rate};
 use parking_lot::Mutex;
 use std::ops::Sub;
 use tokio::time::Instant;
 
 /// The kinds of event that are counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Churned {
+pub(crate) enum ChurnEvent {
     ConnectionOpened,
     ConnectionClosed,
     ChannelOpened,
@@ -22,7 +22,7 @@ pub(crate) enum Churned {
     QueueDeleted,
 }
 
-/// RabbitMQ's names, in the order of [`Churned`].
+/// RabbitMQ's names, in the order of [`ChurnEvent`].
 const NAMES: [&str; 7] = [
     "connection_created",
     "connection_closed",
@@ -34,9 +34,9 @@ const NAMES: [&str; 7] = [
 ];
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Counts([u64; NAMES.len()]);
+struct ChurnCounts([u64; NAMES.len()]);
 
-impl Sub for Counts {
+impl Sub for ChurnCounts {
     type Output = Self;
 
     fn sub(self, before: Self) -> Self {
@@ -46,18 +46,18 @@ impl Sub for Counts {
 
 /// A node's counts since it was started.
 #[derive(Debug)]
-pub(crate) struct Churn(Mutex<Meter<Counts>>);
+pub(crate) struct Churn(Mutex<Meter<ChurnCounts>>);
 
 impl Churn {
     pub(crate) fn new(now: Instant) -> Self {
         Self(Mutex::new(Meter::new(now)))
     }
 
-    pub(crate) fn count(&self, what: Churned, many: u64) {
-        if many > 0 {
+    pub(crate) fn count(&self, event: ChurnEvent, count: u64) {
+        if count > 0 {
             let mut meter = self.0.lock();
             meter.tick(Instant::now());
-            meter.now.0[what as usize] += many;
+            meter.total.0[event as usize] += count;
         }
     }
 
@@ -65,8 +65,8 @@ impl Churn {
     pub(crate) fn stats(&self) -> MessageStats {
         let mut meter = self.0.lock();
         let (recent, over) = meter.recent(Instant::now());
-        let all = NAMES.iter().zip(meter.now.0).zip(recent.0);
-        all.map(|((name, total), recent)| ((*name).to_owned(), rated(total, recent, over)))
+        let all = NAMES.iter().zip(meter.total.0).zip(recent.0);
+        all.map(|((name, total), recent)| ((*name).to_owned(), count_and_rate(total, recent, over)))
             .collect()
     }
 }
@@ -76,23 +76,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_counted_under_its_name() {
+    fn each_event_is_counted_under_its_name() {
         let churn = Churn::new(Instant::now());
         let all = [
-            Churned::ConnectionOpened,
-            Churned::ConnectionClosed,
-            Churned::ChannelOpened,
-            Churned::ChannelClosed,
-            Churned::QueueDeclared,
-            Churned::QueueCreated,
-            Churned::QueueDeleted,
+            ChurnEvent::ConnectionOpened,
+            ChurnEvent::ConnectionClosed,
+            ChurnEvent::ChannelOpened,
+            ChurnEvent::ChannelClosed,
+            ChurnEvent::QueueDeclared,
+            ChurnEvent::QueueCreated,
+            ChurnEvent::QueueDeleted,
         ];
-        for (what, many) in all.into_iter().zip(0..) {
-            churn.count(what, many);
+        for (event, count) in all.into_iter().zip(0..) {
+            churn.count(event, count);
         }
         let stats = churn.stats();
-        for (name, many) in NAMES.iter().zip(0..) {
-            assert_eq!(stats[*name].total, many, "{name}");
+        for (name, count) in NAMES.iter().zip(0..) {
+            assert_eq!(stats[*name].total, count, "{name}");
         }
         assert_eq!(stats.len(), NAMES.len());
     }

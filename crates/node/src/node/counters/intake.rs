@@ -5,18 +5,18 @@ use std::ops::AddAssign;
 
 /// Publishes that were routed, to however many queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Intake {
+pub struct PublishTotals {
     /// Publishes on channels in confirm mode.
     pub to_confirm: u64,
     /// One for each queue that a publish went to.
     pub routed: u64,
     /// Bytes of bodies.
     pub bytes: u64,
-    /// Publishes by the first of [`Intake::SIZES`] that their body fits in, and then all others.
+    /// Publishes by the first of [`PublishTotals::SIZES`] that their body fits in, and then all others.
     pub by_size: [u64; Self::SIZES.len() + 1],
 }
 
-impl Intake {
+impl PublishTotals {
     /// RabbitMQ's bounds of sizes in bytes, spelt as its dashboard asks for them.
     pub const SIZES: [(usize, &str); 8] = [
         (100, "100.0"),
@@ -38,7 +38,7 @@ impl Intake {
     }
 }
 
-impl AddAssign for Intake {
+impl AddAssign for PublishTotals {
     fn add_assign(&mut self, more: Self) {
         self.to_confirm += more.to_confirm;
         self.routed += more.routed;

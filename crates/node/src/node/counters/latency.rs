@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_count_what_took_at_most_as_long() {
+    fn buckets_are_cumulative_with_inclusive_bounds() {
         let histogram = Histogram::default();
         for micros in [0, 250, 251, 1_999, 2_000, 9_000_000] {
             histogram.add(Duration::from_micros(micros));

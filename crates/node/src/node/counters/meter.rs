@@ -16,7 +16,7 @@ pub(crate) const PERIOD: Duration = Duration::from_secs(5);
 /// A number of messages, and how many a second lately.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Rated {
+pub struct CountAndRate {
     /// Since its object came into being.
     pub total: u64,
     /// A second.
@@ -24,14 +24,14 @@ pub struct Rated {
 }
 
 /// Messages by the names of RabbitMQ's `message_stats`, without what never happened.
-pub type MessageStats = BTreeMap<String, Rated>;
+pub type MessageStats = BTreeMap<String, CountAndRate>;
 
 /// Adds what another object did.
 pub fn add_stats(to: &mut MessageStats, more: &MessageStats) {
-    for (name, rated) in more {
+    for (name, counter) in more {
         let sum = to.entry(name.clone()).or_default();
-        sum.total += rated.total;
-        sum.rate += rated.rate;
+        sum.total += counter.total;
+        sum.rate += counter.rate;
     }
 }
 
@@ -44,21 +44,21 @@ pub(crate) fn stats(
     let names = counts.fields().into_iter().zip(recent.fields());
     names
         .filter(|((_, total), _)| *total > 0)
-        .map(|((name, total), (_, recent))| (name.to_owned(), rated(total, recent, over)))
+        .map(|((name, total), (_, recent))| (name.to_owned(), count_and_rate(total, recent, over)))
         .collect()
 }
 
-pub(crate) fn rated(total: u64, recent: u64, over: Duration) -> Rated {
+pub(crate) fn count_and_rate(total: u64, recent: u64, over: Duration) -> CountAndRate {
     // Else the first message of a meter that is 80 ms old would show as 13 a second.
     let rate = recent as f64 / over.as_secs_f64().max(1.0);
-    Rated { total, rate }
+    CountAndRate { total, rate }
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Meter<T> {
-    pub(crate) now: T,
+    pub(crate) total: T,
     last: (Instant, T),
-    before: (Instant, T),
+    previous: (Instant, T),
 }
 
 impl<T: Copy + Default + Sub<Output = T>> Default for Meter<T> {
@@ -72,9 +72,9 @@ impl<T: Copy + Default + Sub<Output = T>> Meter<T> {
     pub(crate) fn new(at: Instant) -> Self {
         let start = (at, T::default());
         Self {
-            now: T::default(),
+            total: T::default(),
             last: start,
-            before: start,
+            previous: start,
         }
     }
 
@@ -83,7 +83,7 @@ impl<T: Copy + Default + Sub<Output = T>> Meter<T> {
     pub(crate) fn tick(&mut self, at: Instant) -> bool {
         let due = at.saturating_duration_since(self.last.0) >= PERIOD;
         if due {
-            self.before = std::mem::replace(&mut self.last, (at, self.now));
+            self.previous = std::mem::replace(&mut self.last, (at, self.total));
         }
         due
     }
@@ -91,15 +91,15 @@ impl<T: Copy + Default + Sub<Output = T>> Meter<T> {
     /// The recent counts, and the time that they cover.
     pub(crate) fn recent(&mut self, at: Instant) -> (T, Duration) {
         self.tick(at);
-        let (since, counts) = self.before;
-        (self.now - counts, at.saturating_duration_since(since))
+        let (since, counts) = self.previous;
+        (self.total - counts, at.saturating_duration_since(since))
     }
 }
 
 impl Meter<MessageCounts> {
     pub(crate) fn stats(&mut self, at: Instant) -> MessageStats {
         let (recent, over) = self.recent(at);
-        stats(&self.now, &recent, over)
+        stats(&self.total, &recent, over)
     }
 }
 
@@ -115,14 +115,14 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_that_of_the_last_seconds() {
+    fn rate_covers_only_recent_seconds() {
         let start = Instant::now();
         let mut meter = Meter::new(start);
         let at = |seconds| start + Duration::from_secs(seconds);
         // 100 a second for a minute.
         for second in 1..=60 {
             meter.tick(at(second));
-            meter.now += published(100);
+            meter.total += published(100);
         }
         let stats = meter.stats(at(60));
         assert_eq!(stats["publish"].total, 6000);
@@ -130,7 +130,7 @@ mod tests {
         assert!(!stats.contains_key("ack"), "{stats:?}");
         // Nobody looks and nothing happens, then somebody looks twice.
         assert!(meter.stats(at(660))["publish"].rate < 2.0);
-        let idle = Rated {
+        let idle = CountAndRate {
             total: 6000,
             rate: 0.0,
         };
@@ -138,13 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn a_first_message_is_one_a_second_at_most() {
-        assert_eq!(rated(1, 1, Duration::from_millis(80)).rate, 1.0);
+    fn first_message_rate_is_at_most_one_per_second() {
+        assert_eq!(count_and_rate(1, 1, Duration::from_millis(80)).rate, 1.0);
     }
 
     #[test]
     fn stats_of_several_objects_add_up() {
-        let of = |total, rate| MessageStats::from([("ack".to_owned(), Rated { total, rate })]);
+        let of =
+            |total, rate| MessageStats::from([("ack".to_owned(), CountAndRate { total, rate })]);
         let mut sum = of(1, 0.5);
         add_stats(&mut sum, &of(2, 1.0));
         assert_eq!(sum, of(3, 1.5));

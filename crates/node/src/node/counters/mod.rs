@@ -8,13 +8,13 @@ pub(crate) mod queue_rows;
 pub(crate) mod traffic;
 
 use churn::Churn;
-use intake::Intake;
+use intake::PublishTotals;
 use latency::{CommitLatency, Latency};
 use meter::{MessageStats, Meter};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::time::Instant;
-use traffic::Traffic;
+use traffic::ExchangeTraffic;
 use warren_session::MessageCounts;
 
 /// A node's counts since its start.
@@ -22,9 +22,9 @@ pub struct Counters {
     pub(crate) churn: Churn,
     pub(crate) commits: Arc<CommitLatency>,
     /// By exchange.
-    pub(crate) traffic: Traffic,
+    pub(crate) traffic: ExchangeTraffic,
     messages: Mutex<Meter<MessageCounts>>,
-    intake: Mutex<Intake>,
+    publish_totals: Mutex<PublishTotals>,
 }
 
 impl Counters {
@@ -32,9 +32,9 @@ impl Counters {
         Self {
             churn: Churn::new(now),
             commits: Arc::default(),
-            traffic: Traffic::default(),
+            traffic: ExchangeTraffic::default(),
             messages: Mutex::new(Meter::new(now)),
-            intake: Mutex::default(),
+            publish_totals: Mutex::default(),
         }
     }
 
@@ -45,12 +45,12 @@ impl Counters {
     }
 
     /// Totals of all that its clients have published.
-    pub fn intake(&self) -> Intake {
-        *self.intake.lock()
+    pub fn publish_totals(&self) -> PublishTotals {
+        *self.publish_totals.lock()
     }
 
-    pub(crate) fn count_intake(&self, more: Intake) {
-        *self.intake.lock() += more;
+    pub(crate) fn add_publish_totals(&self, more: PublishTotals) {
+        *self.publish_totals.lock() += more;
     }
 
     pub(crate) fn message_stats(&self) -> MessageStats {
@@ -60,6 +60,6 @@ impl Counters {
     pub(crate) fn count_messages(&self, counts: MessageCounts, at: Instant) {
         let mut messages = self.messages.lock();
         messages.tick(at);
-        messages.now += counts;
+        messages.total += counts;
     }
 }

@@ -3,34 +3,34 @@
 //! The asking node names the form of the rows: none for the first one, which is all that nodes of
 //! releases before level 3 know.
 
-use crate::node::counters::meter::{MessageStats, rated};
+use crate::node::counters::meter::{MessageStats, count_and_rate};
 use bytes::Bytes;
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::time::Duration;
-use warren_model::{Level, QueueId, ShardId};
-use warren_queue::Counts;
-use warren_queue::numbers::{Details, Flow, Stats};
+use warren_model::{FeatureLevel, QueueId, ShardId};
+use warren_queue::MessageCounts;
+use warren_queue::numbers::{Flow, FlowStats, QueueGauges};
 
 /// A lane's report on one of its queues.
-pub(crate) type Counted = (QueueId, Counts, QueueStats);
+pub(crate) type QueueStatsEntry = (QueueId, MessageCounts, QueueStats);
 
 /// The report of a lane, or of a whole node, on its queues.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct QueueStatsReport {
     /// Shards that are led there. Of the queues of others nothing is said, whatever they hold.
-    pub(crate) led: Vec<ShardId>,
+    pub(crate) led_shards: Vec<ShardId>,
     /// Queues that are in use.
-    pub(crate) queues: Vec<Counted>,
+    pub(crate) queues: Vec<QueueStatsEntry>,
 }
 
 /// How many messages went through a queue at its present owner and how many lately, and how it is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct QueueStats(Stats);
+pub struct QueueStats(FlowStats);
 
-impl From<Stats> for QueueStats {
-    fn from(stats: Stats) -> Self {
+impl From<FlowStats> for QueueStats {
+    fn from(stats: FlowStats) -> Self {
         Self(stats)
     }
 }
@@ -42,7 +42,9 @@ impl QueueStats {
         let named = |flow: &Flow| flow.named().chain([("deliver_get", flow.deliver_get())]);
         (named(&self.0.total).zip(named(&self.0.recent)))
             .filter(|((_, total), _)| *total > 0)
-            .map(|((name, total), (_, recent))| (name.to_owned(), rated(total, recent, over)))
+            .map(|((name, total), (_, recent))| {
+                (name.to_owned(), count_and_rate(total, recent, over))
+            })
             .collect()
     }
 
@@ -51,7 +53,7 @@ impl QueueStats {
     }
 
     /// How the queue is now.
-    pub fn details(&self) -> &Details {
+    pub fn details(&self) -> &QueueGauges {
         &self.0.details
     }
 }
@@ -68,27 +70,27 @@ struct Row<S> {
 
 /// Publishes, deliveries, redeliveries and acknowledgements: in all, and in the last `over_ms`.
 #[derive(Archive, Serialize, Deserialize)]
-struct FirstStats {
+struct StatsV1 {
     flows: [[u64; 4]; 2],
     over_ms: u64,
 }
 
-impl From<Stats> for FirstStats {
+impl From<FlowStats> for StatsV1 {
     fn from(
-        Stats {
+        FlowStats {
             total,
             recent,
             over_ms,
             ..
-        }: Stats,
+        }: FlowStats,
     ) -> Self {
         let flows = [total, recent].map(|f| [f.publish, f.deliver_get(), f.redeliver, f.ack]);
         Self { flows, over_ms }
     }
 }
 
-impl From<FirstStats> for Stats {
-    fn from(FirstStats { flows, over_ms }: FirstStats) -> Self {
+impl From<StatsV1> for FlowStats {
+    fn from(StatsV1 { flows, over_ms }: StatsV1) -> Self {
         let [total, recent] = flows.map(|[publish, deliver, redeliver, ack]| Flow {
             publish,
             deliver,
@@ -100,14 +102,14 @@ impl From<FirstStats> for Stats {
             total,
             recent,
             over_ms,
-            details: Details::default(),
+            details: QueueGauges::default(),
         }
     }
 }
 
-impl<S: From<Stats> + Into<Stats>> Row<S> {
-    fn all(queues: &[(QueueId, Counts, QueueStats)]) -> Vec<Self> {
-        let row = |(id, counts, stats): &(QueueId, Counts, QueueStats)| Self {
+impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
+    fn all(queues: &[(QueueId, MessageCounts, QueueStats)]) -> Vec<Self> {
+        let row = |(id, counts, stats): &(QueueId, MessageCounts, QueueStats)| Self {
             queue: id.0,
             ready: counts.ready,
             unacked: counts.unacked,
@@ -118,9 +120,9 @@ impl<S: From<Stats> + Into<Stats>> Row<S> {
         queues.iter().map(row).collect()
     }
 
-    fn read(rows: Vec<Self>) -> Vec<(QueueId, Counts, QueueStats)> {
+    fn read(rows: Vec<Self>) -> Vec<(QueueId, MessageCounts, QueueStats)> {
         let read = |row: Self| {
-            let counts = Counts {
+            let counts = MessageCounts {
                 ready: row.ready,
                 unacked: row.unacked,
                 bytes: row.bytes,
@@ -133,8 +135,8 @@ impl<S: From<Stats> + Into<Stats>> Row<S> {
 }
 
 /// The name of the newest form that all nodes of a cluster know.
-pub(crate) fn form(level: Level) -> Bytes {
-    Bytes::from_static(if level >= Level::QUEUE_RULES {
+pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
+    Bytes::from_static(if level >= FeatureLevel::QUEUE_SETTINGS {
         &[2]
     } else {
         &[]
@@ -142,21 +144,21 @@ pub(crate) fn form(level: Level) -> Bytes {
 }
 
 pub(crate) fn encode(
-    form: &[u8],
-    queues: &[(QueueId, Counts, QueueStats)],
+    format: &[u8],
+    queues: &[(QueueId, MessageCounts, QueueStats)],
 ) -> Result<AlignedVec, rancor::Error> {
-    match form {
-        [] => rkyv::to_bytes(&Row::<FirstStats>::all(queues)),
-        _ => rkyv::to_bytes(&Row::<Stats>::all(queues)),
+    match format {
+        [] => rkyv::to_bytes(&Row::<StatsV1>::all(queues)),
+        _ => rkyv::to_bytes(&Row::<FlowStats>::all(queues)),
     }
 }
 
 pub(crate) fn decode(
-    form: &[u8],
+    format: &[u8],
     bytes: &[u8],
-) -> Result<Vec<(QueueId, Counts, QueueStats)>, rancor::Error> {
-    match form {
-        [] => rkyv::from_bytes(bytes).map(Row::<FirstStats>::read),
-        _ => rkyv::from_bytes(bytes).map(Row::<Stats>::read),
+) -> Result<Vec<(QueueId, MessageCounts, QueueStats)>, rancor::Error> {
+    match format {
+        [] => rkyv::from_bytes(bytes).map(Row::<StatsV1>::read),
+        _ => rkyv::from_bytes(bytes).map(Row::<FlowStats>::read),
     }
 }

@@ -1,11 +1,11 @@
 //! How many messages go into exchanges and from there to queues: RabbitMQ's `publish_in` and `publish_out`.
 //!
-//! A session counts in memory of its own ([`Passing`]), and adds that to what its node knows ([`Traffic`]) once a turn. A message counts with the exchange that it was published
+//! A session counts in memory of its own ([`SessionTraffic`]), and adds that to what its node knows ([`ExchangeTraffic`]) once a turn. A message counts with the exchange that it was published
 //! to, not with those that it passes after that. An exchange's counts end with it: a new one of the same name begins anew.
 //! Cost: two additions a message; a lock for each exchange and turn; a few hundred bytes for each exchange that was ever published to.
 
-use crate::node::counters::intake::Intake;
-use crate::node::counters::meter::{MessageStats, Meter, rated};
+use crate::node::counters::intake::PublishTotals;
+use crate::node::counters::meter::{MessageStats, Meter, count_and_rate};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{AddAssign, Bound, Sub};
@@ -13,16 +13,16 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 /// A session remembers so many exchanges at most; then it begins anew.
-const REMEMBERED_MAX: usize = 4096;
+const CACHED_EXCHANGES_MAX: usize = 4096;
 
 /// Messages into an exchange, and out of it: one for each queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Through {
+pub(crate) struct ExchangeCounts {
     published_in: u64,
     published_out: u64,
 }
 
-impl Sub for Through {
+impl Sub for ExchangeCounts {
     type Output = Self;
 
     fn sub(self, before: Self) -> Self {
@@ -33,7 +33,7 @@ impl Sub for Through {
     }
 }
 
-impl AddAssign for Through {
+impl AddAssign for ExchangeCounts {
     fn add_assign(&mut self, more: Self) {
         self.published_in += more.published_in;
         self.published_out += more.published_out;
@@ -41,15 +41,15 @@ impl AddAssign for Through {
 }
 
 /// An exchange's counts at a node; none when it is deleted.
-type Account = Mutex<Option<Meter<Through>>>;
+type ExchangeMeter = Mutex<Option<Meter<ExchangeCounts>>>;
 
 /// The exchanges of a node's clients, by virtual host and name.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic(RwLock<BTreeMap<(String, String), Arc<Account>>>);
+pub(crate) struct ExchangeTraffic(RwLock<BTreeMap<(String, String), Arc<ExchangeMeter>>>);
 
-impl Traffic {
+impl ExchangeTraffic {
     /// The account of an exchange that is in the table as long as the caller holds that.
-    fn account(&self, vhost: &str, exchange: &str) -> Arc<Account> {
+    fn account(&self, vhost: &str, exchange: &str) -> Arc<ExchangeMeter> {
         let key = (vhost.to_owned(), exchange.to_owned());
         if let Some(account) = self.0.read().get(&key) {
             return account.clone();
@@ -59,7 +59,7 @@ impl Traffic {
     }
 
     /// An exchange was deleted.
-    pub(crate) fn deleted(&self, vhost: &str, exchange: &str) {
+    pub(crate) fn remove(&self, vhost: &str, exchange: &str) {
         let key = (vhost.to_owned(), exchange.to_owned());
         if let Some(account) = self.0.write().remove(&key) {
             *account.lock() = None;
@@ -67,9 +67,9 @@ impl Traffic {
     }
 
     /// Only exchanges for which `is_there` holds are left.
-    pub(crate) fn retain(&self, is_there: impl Fn(&str, &str) -> bool) {
+    pub(crate) fn retain(&self, exists: impl Fn(&str, &str) -> bool) {
         self.0.write().retain(|(vhost, exchange), account| {
-            let stays = is_there(vhost, exchange);
+            let stays = exists(vhost, exchange);
             if !stays {
                 *account.lock() = None;
             }
@@ -81,11 +81,11 @@ impl Traffic {
     pub(crate) fn stats_after(
         &self,
         after: Option<(String, String)>,
-        most: usize,
+        limit: usize,
     ) -> Vec<(String, String, MessageStats)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let all = self.0.read();
-        let range = all.range((from, Bound::Unbounded)).take(most);
+        let range = all.range((from, Bound::Unbounded)).take(limit);
         range
             .map(|((vhost, name), account)| (vhost.clone(), name.clone(), stats(account)))
             .collect()
@@ -99,55 +99,60 @@ impl Traffic {
     }
 }
 
-fn stats(account: &Account) -> MessageStats {
+fn stats(account: &ExchangeMeter) -> MessageStats {
     let mut account = account.lock();
     let Some(meter) = &mut *account else {
         return MessageStats::new();
     };
     let (recent, over) = meter.recent(Instant::now());
-    let now = meter.now;
+    let now = meter.total;
     [
         ("publish_in", now.published_in, recent.published_in),
         ("publish_out", now.published_out, recent.published_out),
     ]
     .into_iter()
-    .map(|(name, total, recent)| (name.to_owned(), rated(total, recent, over)))
+    .map(|(name, total, recent)| (name.to_owned(), count_and_rate(total, recent, over)))
     .collect()
 }
 
 /// A session's publishes to an exchange.
 #[derive(Debug)]
-struct Passed {
-    account: Arc<Account>,
+struct SessionExchange {
+    account: Arc<ExchangeMeter>,
     /// Not in the account yet.
-    since: Through,
+    unflushed: ExchangeCounts,
 }
 
 /// A session's publishes to exchanges.
 #[derive(Debug, Default)]
-pub(crate) struct Passing {
-    exchanges: Vec<Passed>,
+pub(crate) struct SessionTraffic {
+    exchanges: Vec<SessionExchange>,
     numbers: HashMap<Box<[u8]>, u32>,
     /// Those with counts that are not in their accounts yet.
-    counted: Vec<u32>,
+    dirty: Vec<u32>,
     /// Not in the node's totals yet.
-    pub(crate) intake: Intake,
+    pub(crate) totals: PublishTotals,
 }
 
-impl Passing {
+impl SessionTraffic {
     /// The number that an exchange is counted by. It must be in the table, which the caller holds.
-    pub(crate) fn number(&mut self, traffic: &Traffic, vhost: &str, exchange: &[u8]) -> u32 {
+    pub(crate) fn exchange_index(
+        &mut self,
+        traffic: &ExchangeTraffic,
+        vhost: &str,
+        exchange: &[u8],
+    ) -> u32 {
         if let Some(&number) = self.numbers.get(exchange) {
-            let passed = &mut self.exchanges[number as usize];
-            if passed.account.lock().is_none() {
-                passed.account = traffic.account(vhost, &String::from_utf8_lossy(exchange));
+            let entry = &mut self.exchanges[number as usize];
+            if entry.account.lock().is_none() {
+                entry.account = traffic.account(vhost, &String::from_utf8_lossy(exchange));
             }
             return number;
         }
         let number = self.exchanges.len() as u32;
-        self.exchanges.push(Passed {
+        self.exchanges.push(SessionExchange {
             account: traffic.account(vhost, &String::from_utf8_lossy(exchange)),
-            since: Through::default(),
+            unflushed: ExchangeCounts::default(),
         });
         self.numbers.insert(exchange.into(), number);
         number
@@ -156,13 +161,13 @@ impl Passing {
     /// A message went to an exchange, and from there to so many queues.
     #[inline]
     pub(crate) fn count(&mut self, exchange: u32, queues: usize) {
-        let Some(passed) = self.exchanges.get_mut(exchange as usize) else {
+        let Some(entry) = self.exchanges.get_mut(exchange as usize) else {
             return;
         };
-        if passed.since.published_in == 0 {
-            self.counted.push(exchange);
+        if entry.unflushed.published_in == 0 {
+            self.dirty.push(exchange);
         }
-        passed.since += Through {
+        entry.unflushed += ExchangeCounts {
             published_in: 1,
             published_out: queues as u64,
         };
@@ -171,24 +176,24 @@ impl Passing {
     /// Adds what was counted to the node's accounts. False if the session has to look for its routes anew: an exchange is gone, or too many are remembered.
     #[must_use]
     pub(crate) fn flush(&mut self, at: Instant) -> bool {
-        let mut is_known = true;
-        for number in self.counted.drain(..) {
-            let passed = &mut self.exchanges[number as usize];
-            let since = std::mem::take(&mut passed.since);
-            match &mut *passed.account.lock() {
+        let mut is_cache_valid = true;
+        for number in self.dirty.drain(..) {
+            let entry = &mut self.exchanges[number as usize];
+            let unflushed = std::mem::take(&mut entry.unflushed);
+            match &mut *entry.account.lock() {
                 Some(meter) => {
                     meter.tick(at);
-                    meter.now += since;
+                    meter.total += unflushed;
                 }
-                None => is_known = false,
+                None => is_cache_valid = false,
             }
         }
-        if self.exchanges.len() > REMEMBERED_MAX {
+        if self.exchanges.len() > CACHED_EXCHANGES_MAX {
             self.exchanges.clear();
             self.numbers.clear();
-            is_known = false;
+            is_cache_valid = false;
         }
-        is_known
+        is_cache_valid
     }
 }
 
@@ -196,34 +201,34 @@ impl Passing {
 mod tests {
     use super::*;
 
-    fn totals(traffic: &Traffic, exchange: &str) -> Option<(u64, u64)> {
+    fn totals(traffic: &ExchangeTraffic, exchange: &str) -> Option<(u64, u64)> {
         let stats = traffic.stats_of("/", exchange);
         Some((stats.get("publish_in")?.total, stats["publish_out"].total))
     }
 
     #[test]
-    fn sessions_counts_add_up_until_the_exchange_is_deleted() {
-        let traffic = Traffic::default();
-        let (mut one, mut other) = (Passing::default(), Passing::default());
+    fn session_counts_accumulate_until_exchange_is_deleted() {
+        let traffic = ExchangeTraffic::default();
+        let (mut one, mut other) = (SessionTraffic::default(), SessionTraffic::default());
         let now = Instant::now();
-        for passing in [&mut one, &mut other] {
-            let x = passing.number(&traffic, "/", b"x");
-            let y = passing.number(&traffic, "/", b"y");
-            passing.count(x, 2);
-            passing.count(y, 0);
-            passing.count(x, 1);
-            assert!(passing.flush(now));
+        for session_traffic in [&mut one, &mut other] {
+            let x = session_traffic.exchange_index(&traffic, "/", b"x");
+            let y = session_traffic.exchange_index(&traffic, "/", b"y");
+            session_traffic.count(x, 2);
+            session_traffic.count(y, 0);
+            session_traffic.count(x, 1);
+            assert!(session_traffic.flush(now));
         }
         assert_eq!(totals(&traffic, "x"), Some((4, 6)));
         assert_eq!(totals(&traffic, "y"), Some((2, 0)));
         assert_eq!(totals(&traffic, "z"), None);
 
-        let x = one.number(&traffic, "/", b"x");
+        let x = one.exchange_index(&traffic, "/", b"x");
         one.count(x, 5);
-        traffic.deleted("/", "x");
+        traffic.remove("/", "x");
         assert!(!one.flush(now), "its routes may be the old exchange's");
         assert_eq!(totals(&traffic, "x"), None);
-        let x = one.number(&traffic, "/", b"x");
+        let x = one.exchange_index(&traffic, "/", b"x");
         one.count(x, 1);
         assert!(one.flush(now));
         assert_eq!(
@@ -239,16 +244,18 @@ mod tests {
     }
 
     #[test]
-    fn they_are_listed_page_by_page_and_a_session_remembers_so_many() {
-        let traffic = Traffic::default();
-        let mut passing = Passing::default();
-        let all: Vec<String> = (0..=REMEMBERED_MAX).map(|n| format!("{n:05}")).collect();
+    fn exchanges_are_paginated_and_session_cache_is_bounded() {
+        let traffic = ExchangeTraffic::default();
+        let mut session_traffic = SessionTraffic::default();
+        let all: Vec<String> = (0..=CACHED_EXCHANGES_MAX)
+            .map(|n| format!("{n:05}"))
+            .collect();
         for name in &all {
-            let number = passing.number(&traffic, "/", name.as_bytes());
-            passing.count(number, 1);
+            let number = session_traffic.exchange_index(&traffic, "/", name.as_bytes());
+            session_traffic.count(number, 1);
         }
-        assert!(!passing.flush(Instant::now()));
-        assert!(passing.exchanges.is_empty() && passing.numbers.is_empty());
+        assert!(!session_traffic.flush(Instant::now()));
+        assert!(session_traffic.exchanges.is_empty() && session_traffic.numbers.is_empty());
         let (mut listed, mut after) = (Vec::new(), None);
         loop {
             let page = traffic.stats_after(after, 1000);

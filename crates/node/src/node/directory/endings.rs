@@ -9,19 +9,19 @@ use warren_routing::NodeRecord;
 
 /// The nodes that were up at the last look.
 #[derive(Debug, Default)]
-pub(crate) struct Endings(BTreeMap<NodeId, Incarnation>);
+pub(crate) struct IncarnationTracker(BTreeMap<NodeId, Incarnation>);
 
-impl Endings {
+impl IncarnationTracker {
     /// The last incarnation that has ended, of each node that the table has now or has lost since.
-    pub(crate) fn look<'a>(
+    pub(crate) fn update<'a>(
         &mut self,
         nodes: impl Iterator<Item = &'a NodeRecord>,
     ) -> BTreeMap<NodeId, Incarnation> {
         let mut ended = std::mem::take(&mut self.0);
-        for known in nodes {
-            ended.insert(known.id, known.last_ended());
-            if known.up {
-                self.0.insert(known.id, known.incarnation);
+        for record in nodes {
+            ended.insert(record.id, record.last_ended());
+            if record.up {
+                self.0.insert(record.id, record.incarnation);
             }
         }
         ended
@@ -33,9 +33,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_was_never_seen_down_ends_when_it_is_forgotten() {
-        let mut endings = Endings::default();
-        let mut look = |nodes: &[(u64, bool)]| {
+    fn forgotten_node_ends_even_if_never_seen_down() {
+        let mut tracker = IncarnationTracker::default();
+        let mut update = |nodes: &[(u64, bool)]| {
             let record = |&(id, up)| NodeRecord {
                 id: NodeId(id),
                 name: String::new(),
@@ -46,13 +46,13 @@ mod tests {
                 up,
             };
             let nodes: Vec<NodeRecord> = nodes.iter().map(record).collect();
-            let ended = endings.look(nodes.iter()).into_iter();
+            let ended = tracker.update(nodes.iter()).into_iter();
             ended
                 .map(|(node, last)| (node.0, last.0))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(look(&[(1, true), (2, true)]), [(1, 4), (2, 4)]);
-        assert_eq!(look(&[(1, false)]), [(1, 5), (2, 5)]);
-        assert_eq!(look(&[]), []);
+        assert_eq!(update(&[(1, true), (2, true)]), [(1, 4), (2, 4)]);
+        assert_eq!(update(&[(1, false)]), [(1, 5), (2, 5)]);
+        assert_eq!(update(&[]), []);
     }
 }

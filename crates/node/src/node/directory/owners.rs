@@ -7,37 +7,37 @@ use warren_placement::{Member, Ring};
 use warren_routing::Table;
 
 /// Tasks a node among which its queues are divided. Equal on all nodes, since sessions address lanes.
-pub(crate) const LANES: u8 = 4;
+pub(crate) const WORKER_COUNT: u8 = 4;
 
 /// A lane of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(crate) struct Address {
+pub(crate) struct WorkerAddress {
     pub(crate) node: NodeId,
-    pub(crate) lane: u8,
+    pub(crate) worker: u8,
 }
 
 /// The lane of a shard's queues.
-pub(crate) fn lane_of_shard(shard: ShardId) -> u8 {
-    (shard.0 % u16::from(LANES)) as u8
+pub(crate) fn worker_index_of_shard(shard: ShardId) -> u8 {
+    (shard.0 % u16::from(WORKER_COUNT)) as u8
 }
 
 /// The lane of a queue that is not replicated.
-pub(crate) fn lane_of(queue: QueueId) -> u8 {
+pub(crate) fn worker_index_of_queue(queue: QueueId) -> u8 {
     // Ids made by one log entry differ in their low bits, those of different entries in the others.
-    (queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u8 % LANES
+    (queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u8 % WORKER_COUNT
 }
 
 /// Owners of all shards in one epoch of the ring.
 #[derive(Debug)]
-pub(crate) struct Owners {
+pub(crate) struct RingAssignment {
     pub(crate) epoch: u64,
     pub(crate) ring: Ring,
-    pub(super) by_shard: Vec<Option<NodeId>>,
+    pub(super) preferred_leaders: Vec<Option<NodeId>>,
     up: Vec<(NodeId, Incarnation)>,
 }
 
-impl Owners {
-    pub(crate) fn of(table: &Table) -> Self {
+impl RingAssignment {
+    pub(crate) fn from_table(table: &Table) -> Self {
         let ring = ring_of(table);
         let shards = table.cluster().map_or(0, |(_, shards)| shards);
         let up: Vec<_> = table
@@ -45,28 +45,31 @@ impl Owners {
             .filter(|n| n.up)
             .map(|n| (n.id, n.incarnation))
             .collect();
-        let by_shard = (0..shards)
+        let preferred_leaders = (0..shards)
             .map(ShardId)
             .map(|shard| match table.placement(shard) {
                 Some(_) => preferred_leader(table, shard),
-                None => ring.owner(shard),
+                None => ring.leader(shard),
             })
             .collect();
         Self {
             epoch: table.epoch(),
             ring,
-            by_shard,
+            preferred_leaders,
             up,
         }
     }
 
     pub(crate) fn shards(&self) -> u16 {
-        self.by_shard.len() as u16
+        self.preferred_leaders.len() as u16
     }
 
     /// The node that should lead a shard.
-    pub(crate) fn of_shard(&self, shard: ShardId) -> Option<NodeId> {
-        self.by_shard.get(usize::from(shard.0)).copied().flatten()
+    pub(crate) fn preferred_leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.preferred_leaders
+            .get(usize::from(shard.0))
+            .copied()
+            .flatten()
     }
 
     pub(crate) fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
@@ -74,16 +77,16 @@ impl Owners {
     }
 
     /// The node with this incarnation, if that is in service.
-    pub(crate) fn of_incarnation(&self, node: NodeId, incarnation: Incarnation) -> Option<NodeId> {
+    pub(crate) fn node_if_up(&self, node: NodeId, incarnation: Incarnation) -> Option<NodeId> {
         (self.incarnation(node) == Some(incarnation)).then_some(node)
     }
 }
 
 /// The ring of the nodes that take their share: a node that is drained gets nothing, unless no other one is there.
 fn ring_of(table: &Table) -> Ring {
-    let takes = |node: NodeId| !table.is_draining(node);
-    let any = table.nodes().any(|n| takes(n.id));
-    let members = table.nodes().filter(|n| takes(n.id) || !any);
+    let is_eligible = |node: NodeId| !table.is_draining(node);
+    let any = table.nodes().any(|n| is_eligible(n.id));
+    let members = table.nodes().filter(|n| is_eligible(n.id) || !any);
     Ring::new(members.map(|n| Member {
         node: n.id,
         name: &n.name,
@@ -95,40 +98,46 @@ fn ring_of(table: &Table) -> Ring {
 /// first one, of those that are up and not drained, or, if all are, of those that are up. A node
 /// without a replica cannot lead, whatever it was given.
 pub(crate) fn preferred_leader(table: &Table, shard: ShardId) -> Option<NodeId> {
-    let is_up = |node| table.node(node).is_some_and(|known| known.up);
-    leader_among(table, shard, is_up)
+    let is_up = |node| table.node(node).is_some_and(|record| record.up);
+    preferred_leader_among(table, shard, is_up)
 }
 
 /// The node that should lead a shard if these nodes are up, whatever the table says of them.
-pub fn leader_among(table: &Table, shard: ShardId, up: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+pub fn preferred_leader_among(
+    table: &Table,
+    shard: ShardId,
+    up: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
     let replicas = &table.placement(shard)?.replicas;
     let is_up = |node: &NodeId| up(*node);
-    let given = table
+    let selected = table
         .shard_override(shard)
         .filter(|node| replicas.contains(node) && is_up(node) && !table.is_draining(*node));
-    let takes = |node: &NodeId| is_up(node) && !table.is_draining(*node);
-    given
-        .or_else(|| replicas.iter().copied().find(takes))
+    let is_eligible = |node: &NodeId| is_up(node) && !table.is_draining(*node);
+    selected
+        .or_else(|| replicas.iter().copied().find(is_eligible))
         .or_else(|| replicas.iter().copied().find(is_up))
 }
 
 /// The owners as of the newest epoch that somebody asked about.
 #[derive(Debug)]
-pub(crate) struct CurrentOwners(parking_lot::RwLock<Arc<Owners>>);
+pub(crate) struct AssignmentCache(parking_lot::RwLock<Arc<RingAssignment>>);
 
-impl CurrentOwners {
+impl AssignmentCache {
     pub(crate) fn new(table: &Table) -> Self {
-        Self(parking_lot::RwLock::new(Arc::new(Owners::of(table))))
+        Self(parking_lot::RwLock::new(Arc::new(
+            RingAssignment::from_table(table),
+        )))
     }
 
     /// Owners that belong to `table`, which the caller has locked for reading.
-    pub(crate) fn get(&self, table: &Table) -> Arc<Owners> {
+    pub(crate) fn get(&self, table: &Table) -> Arc<RingAssignment> {
         let current = self.0.read();
         if current.epoch == table.epoch() && (current.shards() > 0 || table.cluster().is_none()) {
             return current.clone();
         }
         drop(current);
-        let fresh = Arc::new(Owners::of(table));
+        let fresh = Arc::new(RingAssignment::from_table(table));
         *self.0.write() = fresh.clone();
         fresh
     }

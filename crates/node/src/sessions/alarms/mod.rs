@@ -7,9 +7,9 @@
 pub(crate) mod watermarks;
 
 use crate::node::Node;
-use crate::sessions::connection::Inbox;
-use crate::told::Told;
-use crate::wire::ToNode;
+use crate::sessions::connection::InboxMessage;
+use crate::told::StateBroadcaster;
+use crate::wire::NodeMessage;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,21 +19,21 @@ use warren_model::NodeId;
 
 /// Says how many bytes are free where the node keeps its data; `None` if that cannot be told now.
 #[derive(Clone)]
-pub struct FreeDisk(Arc<dyn Fn() -> Option<u64> + Send + Sync>);
+pub struct FreeDiskProbe(Arc<dyn Fn() -> Option<u64> + Send + Sync>);
 
-impl FreeDisk {
+impl FreeDiskProbe {
     /// Asks `ask` each time.
-    pub fn new(ask: impl Fn() -> Option<u64> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(ask))
+    pub fn new(probe: impl Fn() -> Option<u64> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(probe))
     }
 
     /// Bytes that are free, if that can be told now.
-    pub fn ask(&self) -> Option<u64> {
+    pub fn free_bytes(&self) -> Option<u64> {
         (self.0)()
     }
 }
 
-impl fmt::Debug for FreeDisk {
+impl fmt::Debug for FreeDiskProbe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("FreeDisk")
     }
@@ -41,14 +41,14 @@ impl fmt::Debug for FreeDisk {
 
 /// The resources that a node is low on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Low {
+pub struct LowResources {
     /// Its queues hold more in memory than they may.
     pub memory: bool,
     /// Less space is free than must be.
     pub disk: bool,
 }
 
-impl Low {
+impl LowResources {
     fn any(self) -> bool {
         self.memory || self.disk
     }
@@ -57,17 +57,17 @@ impl Low {
 #[derive(Debug, Default)]
 pub(crate) struct AlarmState {
     any: AtomicBool,
-    state: Mutex<State>,
-    told: Told<Low>,
+    state: Mutex<ClusterAlarms>,
+    broadcaster: StateBroadcaster<LowResources>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    own: Low,
-    peers: BTreeMap<NodeId, Low>,
+struct ClusterAlarms {
+    own: LowResources,
+    peers: BTreeMap<NodeId, LowResources>,
 }
 
-impl State {
+impl ClusterAlarms {
     fn reason(&self) -> Option<&'static str> {
         let all = || self.peers.values().chain([&self.own]);
         if all().any(|low| low.memory) {
@@ -87,7 +87,7 @@ impl AlarmState {
     }
 
     /// Changes what is known; returns the reason to block publishers (or not any more), if that has changed.
-    fn change(&self, change: impl FnOnce(&mut State)) -> Option<Option<&'static str>> {
+    fn change(&self, change: impl FnOnce(&mut ClusterAlarms)) -> Option<Option<&'static str>> {
         let mut state = self.state.lock();
         let before = state.reason();
         change(&mut state);
@@ -105,7 +105,7 @@ pub struct Alarms<'a> {
 
 impl Alarms<'_> {
     /// Whether publishers are blocked: this node or another one is low on something.
-    pub fn alarm(self) -> bool {
+    pub fn is_active(self) -> bool {
         self.node.alarm_state.any()
     }
 
@@ -115,20 +115,23 @@ impl Alarms<'_> {
     }
 
     /// The resources that this node itself is low on.
-    pub fn low(self) -> Low {
+    pub fn low(self) -> LowResources {
         self.node.alarm_state.state.lock().own
     }
 
     /// This node has become low on something, or is not any more.
-    pub(crate) fn set_low(self, change: impl FnOnce(&mut Low)) {
+    pub(crate) fn set_low(self, change: impl FnOnce(&mut LowResources)) {
         let changed = self.node.alarm_state.change(|state| change(&mut state.own));
-        let to_all = |low: &Low| self.node.send_to_linked(&says(*low));
-        self.node.alarm_state.told.update(|| self.low(), to_all);
+        let to_all = |low: &LowResources| self.node.send_to_linked(&alarm_message(*low));
+        self.node
+            .alarm_state
+            .broadcaster
+            .update(|| self.low(), to_all);
         self.block_or_unblock(changed);
     }
 
     /// A linked node says what it is low on; `None`: the link is gone.
-    pub(crate) fn peer_is_low(self, peer: NodeId, low: Option<Low>) {
+    pub(crate) fn set_peer_alarms(self, peer: NodeId, low: Option<LowResources>) {
         let changed = self.node.alarm_state.change(|state| {
             match low.filter(|low| low.any()) {
                 Some(low) => state.peers.insert(peer, low),
@@ -139,9 +142,9 @@ impl Alarms<'_> {
     }
 
     /// Tells a node that is linked now.
-    pub(crate) fn tell_alarms(self, peer: NodeId) {
-        let to_peer = |low: &Low| self.node.send_to_node(peer, says(*low));
-        self.node.alarm_state.told.repeat(to_peer);
+    pub(crate) fn send_alarms_to(self, peer: NodeId) {
+        let to_peer = |low: &LowResources| self.node.send_to_node(peer, alarm_message(*low));
+        self.node.alarm_state.broadcaster.resend(to_peer);
     }
 
     fn block_or_unblock(self, changed: Option<Option<&'static str>>) {
@@ -149,7 +152,8 @@ impl Alarms<'_> {
             None => {}
             Some(None) => {
                 tracing::info!("no node is low on memory or disk any more: publishers go on");
-                self.node.broadcast(|| Inbox::Alarm(None));
+                self.node
+                    .broadcast_to_sessions(|| InboxMessage::Alarm(None));
             }
             Some(Some(reason)) => {
                 tracing::warn!(
@@ -157,14 +161,14 @@ impl Alarms<'_> {
                     "publishers are blocked: this node or another one is low on something"
                 );
                 self.node
-                    .broadcast(|| Inbox::Alarm(Some(reason.to_owned())));
+                    .broadcast_to_sessions(|| InboxMessage::Alarm(Some(reason.to_owned())));
             }
         }
     }
 }
 
-fn says(low: Low) -> ToNode {
-    ToNode::Low {
+fn alarm_message(low: LowResources) -> NodeMessage {
+    NodeMessage::Alarms {
         memory: low.memory,
         disk: low.disk,
     }
@@ -175,9 +179,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_node_that_is_low_blocks_and_the_last_one_that_is_not_any_more_unblocks() {
+    fn publishers_are_blocked_until_last_alarm_clears() {
         let alarms = AlarmState::default();
-        let low = |memory, disk| Low { memory, disk };
+        let low = |memory, disk| LowResources { memory, disk };
         assert_eq!(alarms.change(|s| s.own = low(false, false)), None);
         assert_eq!(
             alarms.change(|s| s.own = low(false, true)),
@@ -195,7 +199,10 @@ mod tests {
             }),
             Some(Some("low on disk"))
         );
-        assert_eq!(alarms.change(|s| s.own = Low::default()), Some(None));
+        assert_eq!(
+            alarms.change(|s| s.own = LowResources::default()),
+            Some(None)
+        );
         assert!(!alarms.any());
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! Cost: a change of the bytes in memory is one addition and two loads.
 
-use crate::access::audit::{self, Who};
+use crate::access::audit::{self, Actor};
 use crate::config::Settings;
 use crate::node::Node;
-use crate::node::inquiry::Inquiry;
+use crate::node::inquiry::AdminRequest;
 use crate::sessions::alarms::Alarms;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 
 /// How often free disk space is looked at.
-const LOOK_AT_DISK: Duration = Duration::from_millis(500);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// No node's process is smaller. RabbitMQ's watermark bounds the whole process, so its users set a
 /// tiny one to block publishers: here that counts as 0.
 const PROCESS_BYTES_MIN: u64 = 16 << 20;
@@ -24,7 +24,7 @@ const PROCESS_BYTES_MIN: u64 = 16 << 20;
 /// An amount of memory or disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Amount {
+pub enum WatermarkAmount {
     /// In bytes.
     Bytes(u64),
     /// As a multiple of the memory that the node's process may take.
@@ -34,11 +34,11 @@ pub enum Amount {
 /// New limits of a node. They last until it is started again.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct NewWatermarks {
+pub struct WatermarkUpdate {
     /// Publishers are blocked when messages take so much memory; below 16 MiB, at once.
-    pub memory: Option<Amount>,
+    pub memory: Option<WatermarkAmount>,
     /// Publishers are blocked when less is free on the disk.
-    pub disk_free: Option<Amount>,
+    pub disk_free: Option<WatermarkAmount>,
 }
 
 #[derive(Debug)]
@@ -85,61 +85,68 @@ impl Alarms<'_> {
     }
 
     /// The bytes of a lane or a connection have changed.
-    pub(crate) fn account(self, before: u64, after: u64) {
+    pub(crate) fn account_memory(self, before: u64, after: u64) {
         let bytes = &self.node.watermarks.queued_bytes;
         bytes.fetch_add(after.wrapping_sub(before), SeqCst);
-        look_at_memory(self.node);
+        check_memory(self.node);
     }
 
     /// Changes the limits of the node of this id and name. False if it does not answer in time.
     pub async fn set_watermarks(
         self,
-        who: &Who,
+        actor: &Actor,
         (node, name): (NodeId, &str),
-        new: NewWatermarks,
-        deadline: Duration,
+        new: WatermarkUpdate,
+        timeout: Duration,
     ) -> bool {
-        let (inquiry, until) = (Inquiry::SetWatermarks { new }, Instant::now() + deadline);
-        let is_done = self.node.ask::<()>(node, &inquiry, until).await.is_some();
-        audit::watermarks_set(who, name, &serde_json::json!(new).to_string(), is_done);
+        let (request, until) = (
+            AdminRequest::SetWatermarks { new },
+            Instant::now() + timeout,
+        );
+        let is_done = self
+            .node
+            .admin_request::<()>(node, &request, until)
+            .await
+            .is_some();
+        audit::watermarks_set(actor, name, &serde_json::json!(new).to_string(), is_done);
         is_done
     }
 }
 
 /// Changes this node's limits. Its alarms have followed when this returns.
-pub(crate) fn set(node: &Arc<Node>, new: NewWatermarks) {
+pub(crate) fn set(node: &Arc<Node>, new: WatermarkUpdate) {
     let bytes = |amount| match amount {
-        Amount::Bytes(bytes) => bytes,
-        Amount::OfMemory(times) => (node.settings().memory_bytes as f64 * times) as u64,
+        WatermarkAmount::Bytes(bytes) => bytes,
+        WatermarkAmount::OfMemory(times) => (node.settings().memory_bytes as f64 * times) as u64,
     };
-    let marks = &node.watermarks;
+    let watermarks = &node.watermarks;
     if let Some(limit) = new.memory.map(bytes) {
         let limit = if limit < PROCESS_BYTES_MIN { 0 } else { limit };
-        marks.memory_limit.store(limit, SeqCst);
+        watermarks.memory_limit.store(limit, SeqCst);
     }
     if let Some(limit) = new.disk_free.map(bytes) {
-        marks.disk_free_limit.store(limit, SeqCst);
+        watermarks.disk_free_limit.store(limit, SeqCst);
     }
-    let (memory, disk_free) = (marks.memory_limit(), marks.disk_free_limit());
+    let (memory, disk_free) = (watermarks.memory_limit(), watermarks.disk_free_limit());
     tracing::info!(
         memory,
         disk_free,
         "an operator has set the limits of alarms"
     );
-    look_at_memory(node);
-    look_at_disk(node);
+    check_memory(node);
+    check_disk(node);
 }
 
-fn look_at_memory(node: &Arc<Node>) {
-    let marks = &node.watermarks;
+fn check_memory(node: &Arc<Node>) {
+    let watermarks = &node.watermarks;
     // Asked again under the alarms' lock and after it, since other threads count meanwhile.
-    while marks.has_crossed() {
+    while watermarks.has_crossed() {
         node.alarms().set_low(|low| {
-            if !marks.has_crossed() {
+            if !watermarks.has_crossed() {
                 return;
             }
-            low.memory = !marks.is_low_on_memory.fetch_not(SeqCst);
-            let (bytes, limit) = (node.alarms().queued_bytes(), marks.memory_limit());
+            low.memory = !watermarks.is_low_on_memory.fetch_not(SeqCst);
+            let (bytes, limit) = (node.alarms().queued_bytes(), watermarks.memory_limit());
             if low.memory {
                 tracing::warn!(bytes, limit, "this node's queues hold too much in memory");
             } else {
@@ -149,8 +156,13 @@ fn look_at_memory(node: &Arc<Node>) {
     }
 }
 
-fn look_at_disk(node: &Arc<Node>) {
-    let Some(free) = node.config().free_disk.as_ref().and_then(|disk| disk.ask()) else {
+fn check_disk(node: &Arc<Node>) {
+    let Some(free) = node
+        .config()
+        .free_disk
+        .as_ref()
+        .and_then(|disk| disk.free_bytes())
+    else {
         return;
     };
     node.alarms().set_low(|low| {
@@ -169,7 +181,7 @@ fn look_at_disk(node: &Arc<Node>) {
 /// Watches free disk space until the node stops.
 pub(crate) async fn watch_disk(node: Arc<Node>) {
     while node.config().free_disk.is_some() && !node.is_stopping() {
-        look_at_disk(&node);
-        tokio::time::sleep(LOOK_AT_DISK).await;
+        check_disk(&node);
+        tokio::time::sleep(DISK_CHECK_INTERVAL).await;
     }
 }

@@ -1,26 +1,28 @@
 //! A session's calls to its node: checks on the local table, publishes, requests, settlements.
 
-use super::publish::When;
-use super::requests::unavailable;
-use super::{ATTACHMENT_SHIFT, Attachment, Client, Then};
-use crate::access::audit::{self, Who};
-use crate::access::limits::ConnectionBounds;
-use crate::access::logins::Begun;
+use super::publish::PublishTiming;
+use super::requests::refusal_for;
+use super::{ATTACHMENT_SHIFT, Attachment, Client, ResponseAction};
+use crate::access::audit::{self, Actor};
+use crate::access::limits::ConnectionLimits;
+use crate::access::logins::LoginStep;
 use crate::access::permissions::{Access, may_impersonate};
-use crate::node::COMMAND_DEADLINE;
-use crate::node::UnderWay;
-use crate::node::counters::churn::Churned;
-use crate::sessions::connection::Inbox;
-use crate::sessions::publisher::Target;
+use crate::node::COMMAND_TIMEOUT;
+use crate::node::InFlightCounter;
+use crate::node::counters::churn::ChurnEvent;
+use crate::sessions::connection::InboxMessage;
+use crate::sessions::publisher::BatchTarget;
 use crate::sessions::replies::{self, Recipient, ReplyAddress};
-use crate::wire::{Ask, Call, Settled};
+use crate::wire::{ControlAction, QueueRequestKind, SettlementItem};
 use tokio::time::Instant;
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Place, UserLimit};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, QueueLocation, UserLimit};
 use warren_model::{
-    Command, QueueRef, Refusal, SessionId, Settlement, ShardId, Subscription, Terms,
+    Command, ConsumerOptions, QueueRef, Refusal, SessionId, Settlement, ShardId, Subscription,
 };
-use warren_routing::{binding_record, check_not_default, exchange_record, queue_record};
-use warren_session::{Check, Host, Publish, Published, Reply, Request};
+use warren_routing::{
+    binding_record_key, check_not_default, exchange_record_key, queue_record_key,
+};
+use warren_session::{DeclareCheck, Host, HostReply, HostRequest, Publish, PublishStatus};
 
 impl Host for Client {
     fn now_ms(&self) -> u64 {
@@ -31,7 +33,7 @@ impl Host for Client {
         self.id
     }
 
-    fn unique(&mut self) -> String {
+    fn unique_name_suffix(&mut self) -> String {
         self.node.unique_name()
     }
 
@@ -41,8 +43,8 @@ impl Host for Client {
             .access()
             .begin_login(user, password, self.peer.ip())
         {
-            Begun::Done(verdict) => Some(verdict),
-            Begun::Check(check) => {
+            LoginStep::Done(verdict) => Some(verdict),
+            LoginStep::Check(check) => {
                 let (node, inbox) = (self.node.clone(), self.inbox.clone());
                 tokio::spawn(async move {
                     let verdict = tokio::select! {
@@ -52,14 +54,14 @@ impl Host for Client {
                         // A client that has left needs no verdict.
                         () = inbox.closed() => return,
                     };
-                    let _ = inbox.send(Inbox::LoginChecked(verdict));
+                    let _ = inbox.send(InboxMessage::LoginChecked(verdict));
                 });
                 None
             }
         }
     }
 
-    fn admit(&mut self, user: &str) -> Result<(), String> {
+    fn authenticate_external(&mut self, user: &str) -> Result<(), String> {
         self.node.access().admit(user, self.peer.ip())
     }
 
@@ -69,15 +71,18 @@ impl Host for Client {
             return Err(Refusal::new(530, format!("vhost {vhost} not found")));
         }
         let permitted = table.permission(user, vhost).is_some();
-        let bounds = ConnectionBounds::of(&table, vhost, user);
+        let limits = ConnectionLimits::lookup(&table, vhost, user);
         drop(table);
-        let in_use = &self.node.access.in_use;
-        self.used = in_use.open(vhost, user, bounds, permitted)?;
+        let in_use = &self.node.access.usage;
+        self.usage = in_use.open(vhost, user, limits, permitted)?;
         if !permitted {
             let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
             let user = user.to_owned();
-            let who = Who { user, ..self.who() };
-            audit::change_refused(&who, "connection.open", vhost, "", &reason);
+            let actor = Actor {
+                user,
+                ..self.actor()
+            };
+            audit::change_refused(&actor, "connection.open", vhost, "", &reason);
             return Err(Refusal::new(530, reason));
         }
         self.vhost = vhost.to_owned();
@@ -90,21 +95,23 @@ impl Host for Client {
         let node = &self.node;
         let bound = {
             let table = node.metadata().table().read();
-            table.user_bound(&self.user, UserLimit::MaxChannels)
+            table.effective_user_limit(&self.user, UserLimit::MaxChannels)
         };
-        if let Some(used) = &mut self.used {
+        if let Some(used) = &mut self.usage {
             let closed = used.channels().saturating_sub(open as u64);
-            let opened = node.access.in_use.open_channel(used, open as u64, bound);
-            node.counters().churn.count(Churned::ChannelClosed, closed);
+            let opened = node.access.usage.open_channel(used, open as u64, bound);
+            node.counters()
+                .churn
+                .count(ChurnEvent::ChannelClosed, closed);
             opened?;
-            node.counters().churn.count(Churned::ChannelOpened, 1);
+            node.counters().churn.count(ChurnEvent::ChannelOpened, 1);
             node.access().usage_changed();
         }
         Ok(())
     }
 
-    fn has_room(&self) -> bool {
-        !self.node.alarms().alarm()
+    fn can_buffer_content(&self) -> bool {
+        !self.node.alarms().is_active()
     }
 
     fn may_look_up(&mut self) -> Result<bool, Refusal> {
@@ -121,11 +128,15 @@ impl Host for Client {
         ))
     }
 
-    fn check_exchange(&self, command: &DeclareExchange) -> Check {
+    fn check_exchange(&self, command: &DeclareExchange) -> DeclareCheck {
         if let Err(refusal) = self.may_declare_exchange(command) {
-            return Check::Refused(self.told("exchange.declare", &command.name, refusal));
+            return DeclareCheck::Refused(self.audit_refusal(
+                "exchange.declare",
+                &command.name,
+                refusal,
+            ));
         }
-        let record = || Ok(exchange_record(&command.vhost, &command.name));
+        let record = || Ok(exchange_record_key(&command.vhost, &command.name));
         self.check(record, |table| table.check_exchange(command))
     }
 
@@ -137,40 +148,47 @@ impl Host for Client {
         table.check_passive_exchange(&self.vhost, name)
     }
 
-    fn check_queue(&self, command: &DeclareQueue) -> Check {
+    fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck {
         let may = {
             let table = self.node.metadata().table().read();
             table.check_server_named(command).and_then(|()| {
                 self.permissions
                     .check_queue(&table, &self.user, &self.vhost, command)?;
-                table.check_obeyed(command)
+                table.check_supported_values(command)
             })
         };
         if let Err(refusal) = may {
-            return Check::Refused(self.told("queue.declare", &command.name, refusal));
+            return DeclareCheck::Refused(self.audit_refusal(
+                "queue.declare",
+                &command.name,
+                refusal,
+            ));
         }
-        let record = || Ok(queue_record(&command.vhost, &command.name));
+        let record = || Ok(queue_record_key(&command.vhost, &command.name));
         self.check(record, |table| table.check_queue(command))
     }
 
     fn queue_declared(&mut self) {
-        self.node.counters().churn.count(Churned::QueueDeclared, 1);
+        self.node
+            .counters()
+            .churn
+            .count(ChurnEvent::QueueDeclared, 1);
     }
 
-    fn may_know(&self, queue: &str) -> Result<(), Refusal> {
+    fn check_any_permission(&self, queue: &str) -> Result<(), Refusal> {
         let table = self.node.metadata().table().read();
         self.permissions
             .check_any(&table, &self.user, &self.vhost, "queue", queue)
     }
 
-    fn may_read(&self, queue: &str) -> Result<(), Refusal> {
+    fn check_read_permission(&self, queue: &str) -> Result<(), Refusal> {
         self.may(Access::Read, "queue", queue)
-            .map_err(|refusal| self.told("queue.read", queue, refusal))
+            .map_err(|refusal| self.audit_refusal("queue.read", queue, refusal))
     }
 
-    fn may_configure(&self, queue: &str) -> Result<(), Refusal> {
+    fn check_configure_permission(&self, queue: &str) -> Result<(), Refusal> {
         self.may(Access::Configure, "queue", queue)
-            .map_err(|refusal| self.told("queue.delete", queue, refusal))
+            .map_err(|refusal| self.audit_refusal("queue.delete", queue, refusal))
     }
 
     fn check_consumer(&self, queue: &str, arguments: &[u8]) -> Result<(), Refusal> {
@@ -182,60 +200,68 @@ impl Host for Client {
         let view = table.check_passive_queue(&self.vhost, name, self.id)?;
         Ok(QueueRef {
             id: view.id,
-            place: view.place,
+            location: view.place,
         })
     }
 
     fn is_locked_elsewhere(&self, queue: &str) -> bool {
-        self.foreign_lock(queue).is_some()
+        self.remote_lock(queue).is_some()
     }
 
     fn may_expire(&self, queue: &str) -> bool {
         let table = self.node.metadata().table().read();
         let view = table.queue(&self.vhost, queue);
-        view.is_some_and(|view| table.rules(&view).expires_ms.is_some())
+        view.is_some_and(|view| table.queue_settings(&view).expires_ms.is_some())
     }
 
     fn is_exchange_known_everywhere(&self, exchange: &str) -> bool {
-        let record = exchange_record(&self.vhost, exchange);
+        let record = exchange_record_key(&self.vhost, exchange);
         self.node.metadata().table().is_known_everywhere(&record)
     }
 
     fn is_queue_known_everywhere(&self, queue: &str) -> bool {
-        let record = queue_record(&self.vhost, queue);
+        let record = queue_record_key(&self.vhost, queue);
         self.node.metadata().table().is_known_everywhere(&record)
     }
 
-    fn check_bind(&self, command: &Binding) -> Check {
+    fn check_bind(&self, command: &Binding) -> DeclareCheck {
         if let Err(refusal) = self.may_bind(command) {
-            return Check::Refused(self.told("binding.declare", &command.source, refusal));
+            return DeclareCheck::Refused(self.audit_refusal(
+                "binding.declare",
+                &command.source,
+                refusal,
+            ));
         }
         self.check(
-            || binding_record(command),
+            || binding_record_key(command),
             |table| table.check_bind(command),
         )
     }
 
-    fn check_unbind(&self, command: &Binding) -> Check {
+    fn check_unbind(&self, command: &Binding) -> DeclareCheck {
         if let Err(refusal) = self.may_bind(command) {
-            return Check::Refused(self.told("binding.delete", &command.source, refusal));
+            return DeclareCheck::Refused(self.audit_refusal(
+                "binding.delete",
+                &command.source,
+                refusal,
+            ));
         }
         self.check(
-            || binding_record(command),
+            || binding_record_key(command),
             |table| table.check_unbind(command),
         )
     }
 
-    fn choose_place(&mut self, queue: &DeclareQueue) -> Place {
-        let own = Place::Node(self.node.id(), self.id.incarnation);
+    fn choose_queue_location(&mut self, queue: &DeclareQueue) -> QueueLocation {
+        let own = QueueLocation::Node(self.node.id(), self.id.incarnation);
         let table = self.node.metadata().table().read();
         if queue.exclusive && !table.needs_disk(queue) {
             return own;
         }
-        match self.node.place_of_new(&table, queue) {
+        match self.node.locate_new_queue(&table, queue) {
             Some(place) => place,
             // The table refuses a shard before the cluster is founded.
-            None if queue.durable => Place::Shard(ShardId(0)),
+            None if queue.durable => QueueLocation::Shard(ShardId(0)),
             None => own,
         }
     }
@@ -245,12 +271,12 @@ impl Host for Client {
     }
 
     #[inline]
-    fn publish(&mut self, publish: &Publish<'_>) -> Published {
-        self.pass_on(publish, When::Now)
+    fn publish(&mut self, publish: &Publish<'_>) -> PublishStatus {
+        self.submit_publish(publish, PublishTiming::Now)
     }
 
-    fn stage(&mut self, publish: &Publish<'_>) -> Published {
-        self.pass_on(publish, When::AtCommit)
+    fn stage(&mut self, publish: &Publish<'_>) -> PublishStatus {
+        self.submit_publish(publish, PublishTiming::AtCommit)
     }
 
     fn roll_back(&mut self, channel: u16) {
@@ -274,32 +300,36 @@ impl Host for Client {
         let (table, user, vhost) = (self.node.metadata().table().read(), &self.user, &self.vhost);
         if table.permission(user, vhost).is_none() {
             let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
-            return Err(self.told("connection.update-secret", "", Refusal::new(530, reason)));
+            return Err(self.audit_refusal(
+                "connection.update-secret",
+                "",
+                Refusal::new(530, reason),
+            ));
         }
         let may_read = |name| {
             self.permissions
-                .allow(&table, user, vhost, Access::Read, name)
+                .allows(&table, user, vhost, Access::Read, name)
         };
         let barred = self.attachments.iter().filter(|(_, attachment)| {
             let queue = table.queue_by_id(attachment.queue.id);
-            attachment.consumes && queue.is_some_and(|queue| !may_read(queue.name))
+            attachment.is_consuming && queue.is_some_and(|queue| !may_read(queue.name))
         });
         let mut consumers: Vec<u32> = barred.map(|(&consumer, _)| consumer).collect();
         consumers.sort_unstable();
         Ok(consumers)
     }
 
-    fn request(&mut self, channel: u16, id: u64, request: Request) {
+    fn request(&mut self, channel: u16, id: u64, request: HostRequest) {
         if let Err(refusal) = self.may_request(&request) {
-            let _ = self.inbox.send(Inbox::Reply {
+            let _ = self.inbox.send(InboxMessage::Reply {
                 channel,
                 id,
-                reply: Reply::Refused(refusal),
+                reply: HostReply::Refused(refusal),
             });
             return;
         }
         match request {
-            Request::Propose(mut command) => {
+            HostRequest::Propose(mut command) => {
                 if command == Command::Barrier {
                     let level = self.node.metadata().table().level();
                     command = Command::barrier_at(level, &self.vhost, self.id);
@@ -311,33 +341,41 @@ impl Host for Client {
                     self.exclusive = true;
                 }
                 self.flush();
-                let who = || self.who();
-                let proposed = self.node.propose_for(&who, command, COMMAND_DEADLINE);
-                let (inbox, under_way) = (self.inbox.clone(), UnderWay::one(&self.proposals));
+                let actor = || self.actor();
+                let proposed = self.node.propose_for(&actor, command, COMMAND_TIMEOUT);
+                let (inbox, in_flight) =
+                    (self.inbox.clone(), InFlightCounter::enter(&self.proposals));
                 tokio::spawn(async move {
                     let reply = match proposed.await {
-                        Ok(proposed) => Reply::Outcome(proposed.outcome),
-                        Err(error) => Reply::Refused(unavailable(&error)),
+                        Ok(proposed) => HostReply::Outcome(proposed.outcome),
+                        Err(error) => HostReply::Refused(refusal_for(&error)),
                     };
-                    drop(under_way);
-                    let _ = inbox.send(Inbox::Reply { channel, id, reply });
+                    drop(in_flight);
+                    let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
                 });
             }
-            Request::Fence => self.fence(channel, id),
-            Request::Commit => self.transactions.commit(channel, id),
-            Request::AwaitLock(name) => self.await_lock(channel, id, &name),
-            Request::FindReplyAddress(address) => self.find_reply_address(channel, id, address),
-            Request::Count(queue) => self.ask(channel, id, queue, Ask::Count, Then::Reply),
-            Request::Consume {
+            HostRequest::Fence => self.fence(channel, id),
+            HostRequest::Commit => self.transactions.commit(channel, id),
+            HostRequest::AwaitLock(name) => self.await_lock(channel, id, &name),
+            HostRequest::FindReplyAddress(address) => self.find_reply_address(channel, id, address),
+            HostRequest::Count(queue) => self.start_request(
+                channel,
+                id,
+                queue,
+                QueueRequestKind::Count,
+                ResponseAction::Reply,
+            ),
+            HostRequest::Consume {
                 consumer,
                 queue,
                 mut subscription,
                 terms,
                 tag,
-                ends_with_leader,
+                cancel_on_failover: ends_with_leader,
             } => {
-                let settles_itself = subscription.no_ack && matches!(queue.place, Place::Shard(_));
-                subscription.no_ack &= !settles_itself;
+                let auto_settle =
+                    subscription.no_ack && matches!(queue.location, QueueLocation::Shard(_));
+                subscription.no_ack &= !auto_settle;
                 // A failover must not take the last consumer from a queue that would go with it.
                 let ends_with_leader = ends_with_leader && !self.is_auto_delete(queue);
                 let attachment = Attachment {
@@ -347,44 +385,50 @@ impl Host for Client {
                     terms,
                     single_active: None,
                     tag: tag.clone(),
-                    count: 0,
-                    consumes: true,
+                    epoch: 0,
+                    is_consuming: true,
                     term: 0,
-                    settles_itself,
-                    ends_after_term: ends_with_leader.then_some(0),
-                    is_cut_off: false,
-                    reattached_by: 0,
-                    got: (0, 0),
+                    auto_settle,
+                    cancel_after_term: ends_with_leader.then_some(0),
+                    is_disconnected: false,
+                    reattach_request: 0,
+                    last_get: (0, 0),
                 };
                 self.attachments.insert(consumer, attachment);
-                self.ask(
+                self.start_request(
                     channel,
                     id,
                     queue,
-                    Ask::Consume {
+                    QueueRequestKind::Consume {
                         consumer,
                         subscription,
                         tag,
                     },
-                    Then::Reply,
+                    ResponseAction::Reply,
                 );
             }
-            Request::Cancel { consumer } => match self.attachments.get_mut(&consumer) {
+            HostRequest::Cancel { consumer } => match self.attachments.get_mut(&consumer) {
                 Some(attachment) => {
-                    attachment.consumes = false;
+                    attachment.is_consuming = false;
                     let queue = attachment.queue;
-                    self.ask(channel, id, queue, Ask::Cancel { consumer }, Then::Reply);
+                    self.start_request(
+                        channel,
+                        id,
+                        queue,
+                        QueueRequestKind::Cancel { consumer },
+                        ResponseAction::Reply,
+                    );
                 }
                 None => {
                     self.reply_addresses.remove(&consumer);
-                    let _ = self.inbox.send(Inbox::Reply {
+                    let _ = self.inbox.send(InboxMessage::Reply {
                         channel,
                         id,
-                        reply: Reply::Done,
+                        reply: HostReply::Done,
                     });
                 }
             },
-            Request::Get {
+            HostRequest::Get {
                 consumer,
                 queue,
                 no_ack,
@@ -393,54 +437,70 @@ impl Host for Client {
                     no_ack: false,
                     exclusive: false,
                     prefetch: 0,
-                    by_leave: false,
+                    needs_permits: false,
                 };
                 self.attachments.entry(consumer).or_insert(Attachment {
                     queue,
                     address: None,
                     subscription,
-                    terms: Terms::default(),
+                    terms: ConsumerOptions::default(),
                     single_active: None,
                     tag: Vec::new(),
-                    count: 0,
-                    consumes: false,
+                    epoch: 0,
+                    is_consuming: false,
                     term: 0,
-                    settles_itself: false,
-                    ends_after_term: None,
-                    is_cut_off: false,
-                    reattached_by: 0,
-                    got: (0, 0),
+                    auto_settle: false,
+                    cancel_after_term: None,
+                    is_disconnected: false,
+                    reattach_request: 0,
+                    last_get: (0, 0),
                 });
-                let takes = no_ack && matches!(queue.place, Place::Shard(_));
+                let settles_first = no_ack && matches!(queue.location, QueueLocation::Shard(_));
                 // Leaders of older releases would not look after a message that it holds.
-                let no_ack = no_ack && (!takes || self.knows_rules());
-                let then = if takes { Then::Take } else { Then::Reply };
-                self.ask(channel, id, queue, Ask::Get { consumer, no_ack }, then);
+                let no_ack = no_ack && (!settles_first || self.supports_queue_settings());
+                let on_response = if settles_first {
+                    ResponseAction::SettleGet
+                } else {
+                    ResponseAction::Reply
+                };
+                self.start_request(
+                    channel,
+                    id,
+                    queue,
+                    QueueRequestKind::Get { consumer, no_ack },
+                    on_response,
+                );
             }
-            Request::Purge(queue) => self.ask(channel, id, queue, Ask::Purge, Then::Reply),
-            Request::Delete {
+            HostRequest::Purge(queue) => self.start_request(
+                channel,
+                id,
+                queue,
+                QueueRequestKind::Purge,
+                ResponseAction::Reply,
+            ),
+            HostRequest::Delete {
                 queue,
                 name,
                 if_unused,
                 if_empty,
-            } => self.ask(
+            } => self.start_request(
                 channel,
                 id,
                 queue,
-                Ask::Delete {
+                QueueRequestKind::Delete {
                     if_unused,
                     if_empty,
                     user: self.user.clone(),
                     peer: self.peer.to_string(),
                 },
-                Then::Delete { name, messages: 0 },
+                ResponseAction::Delete { name, messages: 0 },
             ),
         }
     }
 
     #[inline]
     fn settle(&mut self, consumer: u32, position: u64, mut settlement: Settlement) {
-        if settlement == Settlement::Fail && !self.knows_rules() {
+        if settlement == Settlement::Fail && !self.supports_queue_settings() {
             settlement = Settlement::Requeue;
         }
         let Some(attachment) = self.attachments.get(&consumer) else {
@@ -448,16 +508,16 @@ impl Host for Client {
         };
         // Held from an owner that was lost since: it is not held any more.
         let target = match attachment.shard() {
-            Some(shard) => Some(Target::Shard(shard)),
-            None => attachment.address.map(Target::Lane),
+            Some(shard) => Some(BatchTarget::Shard(shard)),
+            None => attachment.address.map(BatchTarget::Worker),
         };
-        let Some(target) = target.filter(|_| position >> ATTACHMENT_SHIFT == attachment.count)
+        let Some(target) = target.filter(|_| position >> ATTACHMENT_SHIFT == attachment.epoch)
         else {
             return;
         };
         let queue = attachment.queue.id;
         let position = position & ((1 << ATTACHMENT_SHIFT) - 1);
-        let settled = Settled {
+        let settled = SettlementItem {
             queue,
             consumer,
             position,
@@ -472,25 +532,25 @@ impl Host for Client {
                 let due = withheld.entry(consumer).or_default();
                 *due = due.saturating_add(bytes);
             }
-            None => self.consumer_call(consumer, Call::Credit(bytes)),
+            None => self.consumer_call(consumer, ControlAction::Credit(bytes)),
         }
     }
 
     fn grant(&mut self, consumer: u32, count: u32) {
         self.flush();
-        self.consumer_call(consumer, Call::Grant(count));
+        self.consumer_call(consumer, ControlAction::GrantPermits(count));
     }
 
-    fn set_by_leave(&mut self, consumer: u32, by_leave: bool) {
+    fn set_needs_permits(&mut self, consumer: u32, by_leave: bool) {
         if let Some(attachment) = self.attachments.get_mut(&consumer) {
-            attachment.subscription.by_leave = by_leave;
+            attachment.subscription.needs_permits = by_leave;
         }
-        self.consumer_call(consumer, Call::ByLeave(by_leave));
+        self.consumer_call(consumer, ControlAction::SetNeedsPermits(by_leave));
     }
 
     fn release(&mut self, consumer: u32) {
         self.flush();
-        self.consumer_call(consumer, Call::Release);
+        self.consumer_call(consumer, ControlAction::Release);
         self.attachments.remove(&consumer);
         self.reply_addresses.remove(&consumer);
     }
@@ -498,12 +558,12 @@ impl Host for Client {
     fn forget(&mut self, consumer: u32) {
         self.attachments.remove(&consumer);
         // Asked again as it was, this would claim messages that have gone back since.
-        for asked in self.asked.values_mut() {
-            if let Ask::Reattach {
+        for request in self.pending.values_mut() {
+            if let QueueRequestKind::Reattach {
                 consumer: attached,
                 subscription,
-                holds,
-            } = &mut asked.ask
+                unacked: holds,
+            } = &mut request.kind
                 && *attached == consumer
             {
                 *subscription = None;
@@ -520,24 +580,24 @@ impl Client {
     }
 
     /// A refusal by permissions, once the audit log has been told.
-    pub(super) fn told(&self, action: &str, object: &str, refusal: Refusal) -> Refusal {
-        audit::change_refused(&self.who(), action, &self.vhost, object, &refusal.text);
+    pub(super) fn audit_refusal(&self, action: &str, object: &str, refusal: Refusal) -> Refusal {
+        audit::change_refused(&self.actor(), action, &self.vhost, object, &refusal.text);
         refusal
     }
 
     fn find_reply_address(&self, channel: u16, id: u64, address: String) {
         let (node, inbox, vhost) = (self.node.clone(), self.inbox.clone(), self.vhost.clone());
         tokio::spawn(async move {
-            let reply = if replies::lives(&node, &vhost, &address).await {
-                Reply::Counts {
+            let reply = if replies::address_exists(&node, &vhost, &address).await {
+                HostReply::Counts {
                     messages: 0,
                     consumers: 1,
                 }
             } else {
                 let text = format!("no queue '{address}' in vhost '{vhost}'");
-                Reply::Refused(Refusal::not_found(text))
+                HostReply::Refused(Refusal::not_found(text))
             };
-            let _ = inbox.send(Inbox::Reply { channel, id, reply });
+            let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
         });
     }
 
@@ -565,25 +625,25 @@ impl Client {
     }
 
     /// Checks the permissions that the look-ups before a request have not.
-    fn may_request(&self, request: &Request) -> Result<(), Refusal> {
+    fn may_request(&self, request: &HostRequest) -> Result<(), Refusal> {
         match request {
-            Request::Propose(Command::DeleteExchange { name, .. }) => {
+            HostRequest::Propose(Command::DeleteExchange { name, .. }) => {
                 let table = self.node.metadata().table().read();
                 self.permissions
                     .check_exchange_deletion(&table, &self.user, &self.vhost, name)
-                    .map_err(|refusal| self.told("exchange.delete", name, refusal))
+                    .map_err(|refusal| self.audit_refusal("exchange.delete", name, refusal))
             }
-            Request::Propose(_)
-            | Request::Delete { .. }
-            | Request::Consume { .. }
-            | Request::Get { .. }
-            | Request::Purge(_)
-            | Request::Count(_)
-            | Request::Cancel { .. }
-            | Request::Commit
-            | Request::AwaitLock(_)
-            | Request::FindReplyAddress(_)
-            | Request::Fence => Ok(()),
+            HostRequest::Propose(_)
+            | HostRequest::Delete { .. }
+            | HostRequest::Consume { .. }
+            | HostRequest::Get { .. }
+            | HostRequest::Purge(_)
+            | HostRequest::Count(_)
+            | HostRequest::Cancel { .. }
+            | HostRequest::Commit
+            | HostRequest::AwaitLock(_)
+            | HostRequest::FindReplyAddress(_)
+            | HostRequest::Fence => Ok(()),
         }
     }
 
@@ -593,20 +653,22 @@ impl Client {
     fn check(
         &self,
         record: impl FnOnce() -> Result<Vec<u8>, Refusal>,
-        ask: impl FnOnce(&warren_routing::Table) -> warren_routing::Check,
-    ) -> Check {
+        predict: impl FnOnce(&warren_routing::Table) -> warren_routing::CheckResult,
+    ) -> DeclareCheck {
         let metadata = self.node.metadata();
         let current = metadata.may_route();
         let table = metadata.table().read();
         let is_known_everywhere =
             || record().is_ok_and(|record| metadata.table().is_known_everywhere(&record));
-        match ask(&table) {
-            _ if !current => Check::New,
-            warren_routing::Check::Equivalent(outcome) if is_known_everywhere() => {
-                Check::Equivalent(outcome)
+        match predict(&table) {
+            _ if !current => DeclareCheck::New,
+            warren_routing::CheckResult::Equivalent(outcome) if is_known_everywhere() => {
+                DeclareCheck::Equivalent(outcome)
             }
-            warren_routing::Check::Equivalent(_) | warren_routing::Check::New => Check::New,
-            warren_routing::Check::Refused(refusal) => Check::Refused(refusal),
+            warren_routing::CheckResult::Equivalent(_) | warren_routing::CheckResult::New => {
+                DeclareCheck::New
+            }
+            warren_routing::CheckResult::Refused(refusal) => DeclareCheck::Refused(refusal),
         }
     }
 }

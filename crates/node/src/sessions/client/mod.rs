@@ -13,21 +13,21 @@ mod repeats;
 mod requests;
 mod transactions;
 
-use crate::access::audit::Who;
-use crate::access::limits::Used;
+use crate::access::audit::Actor;
+use crate::access::limits::CountedConnection;
 use crate::access::permissions::Permissions;
-use crate::node::counters::churn::Churned;
-use crate::node::directory::owners::Address;
-use crate::node::{Node, UnderWay};
-use crate::sessions::connection::Inbox;
+use crate::node::counters::churn::ChurnEvent;
+use crate::node::directory::owners::WorkerAddress;
+use crate::node::{InFlightCounter, Node};
+use crate::sessions::connection::InboxMessage;
 use crate::sessions::publisher::Publisher;
 use crate::sessions::registry::ConsumerInfo;
 use crate::sessions::replies::ReplyAddress;
-use crate::wire::{Ask, Call, ConsumerCall, Deliveries, ToOwner};
+use crate::wire::{ConsumerControl, ControlAction, Deliveries, QueueRequestKind, ToQueueLeader};
 use bytes::Bytes;
 use hashbrown::HashMap;
-use repeats::Repeats;
-pub(crate) use requests::changed;
+use repeats::Retries;
+pub(crate) use requests::into_refusal_result;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,21 +36,21 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use transactions::Transactions;
-use warren_model::command::Place;
+use warren_model::command::QueueLocation;
 use warren_model::message::{Message, preload};
 use warren_model::{
-    ConsumerId, NodeId, QueueRef, SessionId, Settlement, ShardId, Subscription, Terms,
+    ConsumerId, ConsumerOptions, NodeId, QueueRef, SessionId, Settlement, ShardId, Subscription,
 };
-use warren_session::{Delivered, Host as _, Phase, Session};
+use warren_session::{ConsumerDelivery, Host as _, Phase, Session};
 
 /// Between tries to find a queue's owner after it was lost or has moved.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Positions are 48 bits; above them is the number of the consumer's attachment, so that settlements of an earlier one are known.
 const ATTACHMENT_SHIFT: u32 = 48;
 
 /// A message that a client without acknowledgements got from a replicated queue, while it is being settled. The client is given it when that is in the log: then it is gone wherever
 /// one looks, and no change of leader can lose or double it.
-struct Take {
+struct PendingGet {
     channel: u16,
     /// The request's.
     id: u64,
@@ -65,74 +65,77 @@ struct Take {
 struct Attachment {
     queue: QueueRef,
     /// Where it is attached now; `None` while the owner is lost.
-    address: Option<Address>,
+    address: Option<WorkerAddress>,
     subscription: Subscription,
-    terms: Terms,
+    terms: ConsumerOptions,
     /// Whether it is the active one, if its queue has a single active consumer.
     single_active: Option<bool>,
     tag: Vec<u8>,
     /// Counts attachments: see [`ATTACHMENT_SHIFT`].
-    count: u64,
+    epoch: u64,
     /// It is a consumer, not a getter.
-    consumes: bool,
+    is_consuming: bool,
     /// Of a replicated queue: the leader's term that it is attached to. Late messages from leaders
     /// of earlier terms do not count.
     term: u64,
     /// Of a replicated queue, by a consumer that does not acknowledge: what was written to the client is acknowledged for it, so that a leader that dies does
     /// not take along the knowledge that it was delivered.
-    settles_itself: bool,
+    auto_settle: bool,
     /// Of a consumer that is to be cancelled by a failover: the term of the leader that it began with.
-    ends_after_term: Option<u64>,
+    cancel_after_term: Option<u64>,
     /// Of a replicated queue: the link to its leader broke, and no leader has announced itself since.
-    is_cut_off: bool,
+    is_disconnected: bool,
     /// The request by which it was last attached again. A leader may add to its answer.
-    reattached_by: u64,
+    reattach_request: u64,
     /// Of a getter: the request that was last answered with a message, and that one's position.
-    got: (u64, u64),
+    last_get: (u64, u64),
 }
 
 impl Attachment {
     /// Its consumer does not hold the messages at these positions of the queue.
-    fn lose(&self, session: &mut Session, consumer: u32, positions: &[u64]) {
-        let count = self.count << ATTACHMENT_SHIFT;
-        let lost: Vec<u64> = positions.iter().map(|position| position | count).collect();
-        session.lost(consumer, &lost);
+    fn report_lost(&self, session: &mut Session, consumer: u32, positions: &[u64]) {
+        let epoch_bits = self.epoch << ATTACHMENT_SHIFT;
+        let lost: Vec<u64> = positions
+            .iter()
+            .map(|position| position | epoch_bits)
+            .collect();
+        session.mark_deliveries_lost(consumer, &lost);
     }
 
     fn shard(&self) -> Option<ShardId> {
-        match self.queue.place {
-            Place::Shard(shard) => Some(shard),
-            Place::Node(..) => None,
+        match self.queue.location {
+            QueueLocation::Shard(shard) => Some(shard),
+            QueueLocation::Node(..) => None,
         }
     }
 }
 
 /// A request that an owner is to answer.
-struct Asked {
-    to: Option<Address>,
+struct PendingQueueRequest {
+    to: Option<WorkerAddress>,
     /// It has been on its way to an owner.
     sent: bool,
-    repeats: Repeats,
+    retries: Retries,
     channel: u16,
     queue: QueueRef,
-    ask: Ask,
-    until: Instant,
-    then: Then,
+    kind: QueueRequestKind,
+    deadline: Instant,
+    on_response: ResponseAction,
 }
 
-impl Asked {
+impl PendingQueueRequest {
     /// Whether the session refuses it when nobody answers in time. What attaches a consumer again is asked until its queue answers or goes.
-    fn must_be_answered(&self) -> bool {
-        self.ask.must_be_answered() && !matches!(self.then, Then::Reattached(_))
+    fn can_time_out(&self) -> bool {
+        self.kind.can_time_out() && !matches!(self.on_response, ResponseAction::Reattached(_))
     }
 }
 
 /// The purpose of an owner's answer.
 #[derive(Clone)]
-enum Then {
+enum ResponseAction {
     Reply,
     /// A get from a replicated queue whose client does not acknowledge: see [`Take`].
-    Take,
+    SettleGet,
     /// The deletion of the queue of this name, which had so many messages as its owner began with it: that may be lost before it can answer.
     Delete {
         name: String,
@@ -145,24 +148,24 @@ enum Then {
 /// A request that is answered when several lanes have answered.
 struct Fence {
     /// Lanes that have not answered yet, by the id that they were asked with.
-    open: BTreeMap<u64, NodeId>,
+    pending: BTreeMap<u64, NodeId>,
     channel: u16,
     id: u64,
 }
 
 /// Marks the ids of requests that no channel waits for.
-const OWN_REQUEST: u64 = 1 << 63;
+const INTERNAL_REQUEST: u64 = 1 << 63;
 
 pub(crate) struct Client {
     node: Arc<Node>,
     id: SessionId,
     peer: SocketAddr,
-    inbox: mpsc::UnboundedSender<Inbox>,
+    inbox: mpsc::UnboundedSender<InboxMessage>,
     vhost: String,
     user: String,
     permissions: Permissions,
     /// Its share of the usage that limits count, while it is open.
-    used: Option<Used>,
+    usage: Option<CountedConnection>,
     /// Whether this node may route now; asked anew each turn.
     routable: bool,
     /// The turn's beginning, since the node's start.
@@ -175,20 +178,20 @@ pub(crate) struct Client {
     /// Bytes of direct replies in the inbox.
     reply_bytes: Arc<AtomicU64>,
     /// By the id of their request.
-    takes: BTreeMap<u64, Take>,
+    pending_gets: BTreeMap<u64, PendingGet>,
     attachments: HashMap<u32, Attachment>,
-    asked: BTreeMap<u64, Asked>,
+    pending: BTreeMap<u64, PendingQueueRequest>,
     /// Of them, those that are sent to an owner only once this batch has an outcome: it has
     /// publishes of this session that the answer is to count with.
-    behind: BTreeMap<u64, (ShardId, u64)>,
+    held_back: BTreeMap<u64, (ShardId, u64)>,
     /// The fence that ends the connection, while it waits for those.
-    ends: Option<u64>,
+    closing_fence: Option<u64>,
     fences: Vec<Fence>,
-    last_own_request: u64,
+    last_internal_request: u64,
     /// Has declared an exclusive queue.
     exclusive: bool,
     /// Proposals that are under way.
-    proposals: Arc<UnderWay>,
+    proposals: Arc<InFlightCounter>,
     /// While the client does not read: credit that its consumers have due.
     withheld: Option<BTreeMap<u32, u32>>,
 }
@@ -198,7 +201,7 @@ impl Client {
         node: Arc<Node>,
         id: SessionId,
         peer: SocketAddr,
-        inbox: mpsc::UnboundedSender<Inbox>,
+        inbox: mpsc::UnboundedSender<InboxMessage>,
     ) -> Self {
         Self {
             publisher: Publisher::new(node.clone(), id),
@@ -209,20 +212,20 @@ impl Client {
             vhost: String::new(),
             user: String::new(),
             permissions: Permissions::default(),
-            used: None,
+            usage: None,
             routable: false,
             now_ms: 0,
             unroutable_since: None,
             transactions: Transactions::default(),
             reply_addresses: BTreeMap::new(),
             reply_bytes: Arc::default(),
-            takes: BTreeMap::new(),
+            pending_gets: BTreeMap::new(),
             attachments: HashMap::new(),
-            asked: BTreeMap::new(),
-            behind: BTreeMap::new(),
-            ends: None,
+            pending: BTreeMap::new(),
+            held_back: BTreeMap::new(),
+            closing_fence: None,
             fences: Vec::new(),
-            last_own_request: OWN_REQUEST,
+            last_internal_request: INTERNAL_REQUEST,
             exclusive: false,
             proposals: Arc::default(),
             withheld: None,
@@ -230,8 +233,8 @@ impl Client {
     }
 
     /// The client's identity, for the audit log.
-    pub(crate) fn who(&self) -> Who {
-        Who {
+    pub(crate) fn actor(&self) -> Actor {
+        Actor {
             user: self.user.clone(),
             peer: self.peer.to_string(),
             via: "amqp",
@@ -258,13 +261,13 @@ impl Client {
 
     /// Whether publishes are taken now.
     pub(crate) fn can_publish(&self) -> bool {
-        self.routable && !self.node.alarms().alarm()
+        self.routable && !self.node.alarms().is_active()
     }
 
     /// Keeps the account of connections and channels: after a turn, so that a close has counted before the client is told of it.
-    pub(crate) fn count_use(&mut self, session: &Session) {
-        let in_use = &self.node.access.in_use;
-        let changed = match (&mut self.used, session.phase()) {
+    pub(crate) fn update_usage(&mut self, session: &Session) {
+        let in_use = &self.node.access.usage;
+        let changed = match (&mut self.usage, session.phase()) {
             (None, _) => false,
             (Some(used), Phase::Running) => {
                 let open = session.channel_count() as u64;
@@ -272,26 +275,26 @@ impl Client {
                 self.node
                     .counters()
                     .churn
-                    .count(Churned::ChannelClosed, closed);
+                    .count(ChurnEvent::ChannelClosed, closed);
                 in_use.count_channels(used, open)
             }
-            (Some(_), _) => self.count_out(),
+            (Some(_), _) => self.release_usage(),
         };
         if changed {
             self.node.access().usage_changed();
         }
     }
 
-    fn count_out(&mut self) -> bool {
-        let Some(used) = self.used.take() else {
+    fn release_usage(&mut self) -> bool {
+        let Some(used) = self.usage.take() else {
             return false;
         };
         let closed = used.channels();
         self.node
             .counters()
             .churn
-            .count(Churned::ChannelClosed, closed);
-        self.node.access.in_use.close(used);
+            .count(ChurnEvent::ChannelClosed, closed);
+        self.node.access.usage.close(used);
         true
     }
 
@@ -312,7 +315,7 @@ impl Client {
     }
 
     /// Messages for the session's consumers.
-    pub(crate) fn deliveries(&mut self, session: &mut Session, deliveries: &Deliveries) {
+    pub(crate) fn handle_deliveries(&mut self, session: &mut Session, deliveries: &Deliveries) {
         let mut attached: Option<(u32, u64, bool)> = None;
         let term = deliveries.term;
         preload(deliveries.items.iter().filter_map(|item| {
@@ -331,11 +334,11 @@ impl Client {
                 };
                 attached = Some((
                     item.consumer,
-                    attachment.count << ATTACHMENT_SHIFT,
-                    attachment.settles_itself,
+                    attachment.epoch << ATTACHMENT_SHIFT,
+                    attachment.auto_settle,
                 ));
             }
-            let Some((_, count, settles_itself)) = attached else {
+            let Some((_, epoch_bits, auto_settle)) = attached else {
                 continue;
             };
             let Some(block) = deliveries.blocks.get(item.block as usize) else {
@@ -343,14 +346,14 @@ impl Client {
             };
             match Message::read(block, item.offset) {
                 Ok(message) => {
-                    let delivered = Delivered {
+                    let delivered = ConsumerDelivery {
                         consumer: item.consumer,
-                        position: item.position | count,
+                        position: item.position | epoch_bits,
                         redelivered: item.redelivered,
                         message,
                     };
-                    if session.deliver(&delivered, self) && settles_itself {
-                        self.settle(item.consumer, delivered.position, Settlement::Taken);
+                    if session.deliver(&delivered, self) && auto_settle {
+                        self.settle(item.consumer, delivered.position, Settlement::AutoAck);
                     }
                 }
                 Err(error) => {
@@ -362,8 +365,8 @@ impl Client {
 
     /// The session's consumers, for operators.
     pub(crate) fn consumers(&self, session: &Session) -> Vec<ConsumerInfo> {
-        let known = session.consumers();
-        known
+        let consumers = session.consumers();
+        consumers
             .filter_map(|consumer| {
                 let attachment = self.attachments.get(&consumer.number)?;
                 Some(ConsumerInfo {
@@ -383,8 +386,8 @@ impl Client {
     }
 
     /// Whether all nodes know what level 3 has added to the calls of sessions.
-    fn knows_rules(&self) -> bool {
-        self.node.metadata().table().level() >= warren_model::Level::QUEUE_RULES
+    fn supports_queue_settings(&self) -> bool {
+        self.node.metadata().table().level() >= warren_model::FeatureLevel::QUEUE_SETTINGS
     }
 
     pub(crate) fn set_single_active(&mut self, consumer: u32, active: bool) {
@@ -394,7 +397,7 @@ impl Client {
     }
 
     /// A queue has cancelled a consumer and taken these messages back; it may hold others yet.
-    pub(crate) fn timed_out(
+    pub(crate) fn handle_ack_timeout(
         &mut self,
         session: &mut Session,
         consumer: u32,
@@ -404,65 +407,67 @@ impl Client {
         let Some(attachment) = self.attachments.get_mut(&consumer) else {
             return;
         };
-        attachment.consumes = false;
+        attachment.is_consuming = false;
         let queue = attachment.queue;
         tracing::warn!(session = %self.id, user = self.user, timeout_ms, "a consumer did not acknowledge in time, and is cancelled");
-        attachment.lose(session, consumer, positions);
-        if matches!(queue.place, Place::Shard(_)) {
+        attachment.report_lost(session, consumer, positions);
+        if matches!(queue.location, QueueLocation::Shard(_)) {
             // The word may be an earlier leader's, and the consumer attached to the next by now.
-            self.attach_anew(session, consumer);
+            self.force_reattach(session, consumer);
         }
-        session.timed_out(consumer, timeout_ms, self);
+        session.handle_consumer_timeout(consumer, timeout_ms, self);
     }
 
-    pub(crate) fn cancelled(&mut self, session: &mut Session, consumer: u32) {
+    pub(crate) fn handle_cancelled(&mut self, session: &mut Session, consumer: u32) {
         self.attachments.remove(&consumer);
-        session.cancelled(consumer, self);
+        session.cancel_consumer(consumer, self);
     }
 
     /// Whether the client takes what it is sent. While it does not, its consumers get no credit:
     /// what waits for it stays within their windows.
-    pub(crate) fn set_reads(&mut self, reads: bool) {
-        if !reads {
+    pub(crate) fn set_reading(&mut self, is_reading: bool) {
+        if !is_reading {
             self.withheld.get_or_insert_default();
         } else if let Some(due) = self.withheld.take() {
             for (consumer, bytes) in due {
-                self.consumer_call(consumer, Call::Credit(bytes));
+                self.consumer_call(consumer, ControlAction::Credit(bytes));
             }
         }
     }
 
-    pub(super) fn consumer_call(&mut self, consumer: u32, call: Call) {
+    pub(super) fn consumer_call(&mut self, consumer: u32, call: ControlAction) {
         let Some(attachment) = self.attachments.get(&consumer) else {
             return;
         };
         let queue = attachment.queue.id;
         let address = match attachment.shard() {
-            Some(shard) => self.node.address_of_shard(shard),
+            Some(shard) => self.node.worker_for_shard(shard),
             None => attachment.address,
         };
         let Some(address) = address else { return };
-        let call = ConsumerCall {
+        let call = ConsumerControl {
             consumer: ConsumerId {
                 session: self.id,
                 number: consumer,
             },
             queue,
-            call,
+            action: call,
         };
         // If the owner is lost, the consumer is attached anew.
-        let _ = self.node.send_to_lane(address, ToOwner::Consumer(call));
+        let _ = self
+            .node
+            .send_to_worker(address, ToQueueLeader::Consumer(call));
     }
 
     /// The connection is over.
-    pub(crate) fn gone(&mut self) {
+    pub(crate) fn on_disconnect(&mut self) {
         self.finish_commits();
         self.flush();
-        self.purge_what_waited();
-        if self.count_out() {
+        self.send_held_back_purges();
+        if self.release_usage() {
             self.node.access().usage_changed();
         }
-        self.publisher.leave();
+        self.publisher.notify_session_end();
         if self.exclusive {
             self.node
                 .clone()

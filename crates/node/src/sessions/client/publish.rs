@@ -2,14 +2,14 @@
 
 use super::Client;
 use super::transactions::COMMITS;
-use crate::access::audit::Who;
-use crate::sessions::publisher::{Author, Draft, Publisher, Tag};
+use crate::access::audit::Actor;
+use crate::sessions::publisher::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use tokio::time::Instant;
-use warren_session::{Publish, Published, Session};
+use warren_session::{Publish, PublishStatus, Session};
 
 /// The moment at which a publish goes to its queues.
 #[derive(Clone, Copy)]
-pub(super) enum When {
+pub(super) enum PublishTiming {
     Now,
     AtCommit,
 }
@@ -17,38 +17,44 @@ pub(super) enum When {
 impl Client {
     /// Hands a publish to the publisher.
     #[inline]
-    pub(super) fn pass_on(&mut self, publish: &Publish<'_>, when: When) -> Published {
+    pub(super) fn submit_publish(
+        &mut self,
+        publish: &Publish<'_>,
+        timing: PublishTiming,
+    ) -> PublishStatus {
         if !self.routable {
             let since = *self.unroutable_since.get_or_insert_with(Instant::now);
             if since.elapsed() < self.node.settings().unroutable_wait {
-                return Published::Later;
+                return PublishStatus::Busy;
             }
-            return Published::Unavailable("this node has lost contact with the majority of the cluster and does not route; connect to another node".into());
+            return PublishStatus::Unavailable("this node has lost contact with the majority of the cluster and does not route; connect to another node".into());
         }
-        if self.node.alarms().alarm() {
-            return Published::Later;
+        if self.node.alarms().is_active() {
+            return PublishStatus::Busy;
         }
-        let author = Author {
+        let user = PublishingUser {
             user: &self.user,
             vhost: &self.vhost,
             permissions: &self.permissions,
-            who: &|| Who {
+            actor: &|| Actor {
                 user: self.user.clone(),
                 peer: self.peer.to_string(),
                 via: "amqp",
             },
         };
-        let draft = Draft {
+        let outgoing = OutgoingMessage {
             exchange: publish.exchange,
             routing_key: publish.routing_key,
             properties: publish.properties,
             body: publish.body,
         };
         let series = publish.channel;
-        let tag = publish.sequence.map(|sequence| Tag { series, sequence });
-        let receivers = match when {
-            When::Now => self.publisher.publish(&author, &draft, tag),
-            When::AtCommit => self.publisher.stage(&author, &draft).map(|staged| {
+        let tag = publish
+            .sequence
+            .map(|sequence| PublishTag { series, sequence });
+        let receivers = match timing {
+            PublishTiming::Now => self.publisher.publish(&user, &outgoing, tag),
+            PublishTiming::AtCommit => self.publisher.stage(&user, &outgoing).map(|staged| {
                 staged.map_or(0, |(message, receivers)| {
                     self.transactions.stage(publish.channel, message);
                     receivers
@@ -56,9 +62,9 @@ impl Client {
             }),
         };
         match receivers {
-            Ok(0) => Published::Unroutable,
-            Ok(outcomes) => Published::Routed(outcomes),
-            Err(refusal) => Published::Refused(refusal),
+            Ok(0) => PublishStatus::Unroutable,
+            Ok(outcomes) => PublishStatus::Routed(outcomes),
+            Err(refusal) => PublishStatus::Refused(refusal),
         }
     }
 
@@ -76,35 +82,38 @@ impl Client {
     }
 
     /// Gives up what cannot be decided in time. Returns why the connection must end, if it must.
-    pub(crate) fn give_up(&mut self) -> Option<String> {
-        self.publisher.give_up().err().map(|why| why.to_string())
+    pub(crate) fn expire_publishes(&mut self) -> Option<String> {
+        self.publisher
+            .expire_batches()
+            .err()
+            .map(|why| why.to_string())
     }
 
     /// The next moment at which a publish or a request may have to be given up.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let publishes = self.publisher.next_deadline();
-        publishes.into_iter().chain(self.answer_deadline()).min()
+        publishes.into_iter().chain(self.request_deadline()).min()
     }
 
     /// Tells the session the outcomes that have come about.
-    pub(crate) fn pass_outcomes_on(&mut self, session: &mut Session) {
-        self.ask_what_waited();
+    pub(crate) fn dispatch_outcomes(&mut self, session: &mut Session) {
+        self.send_held_back();
         for (id, is_settled) in self.publisher.receipts() {
-            if let Some(take) = self.takes.remove(&id) {
-                self.give(session, &take, is_settled);
+            if let Some(get) = self.pending_gets.remove(&id) {
+                self.complete_get(session, &get, is_settled);
             }
         }
         // Frames that waited behind a get have been digested, and no other turn may follow.
         self.flush();
-        for (tag, is_taken) in self.publisher.outcomes() {
+        for (tag, is_accepted) in self.publisher.outcomes() {
             match tag.series {
-                COMMITS => self.transactions.outcome(tag.sequence, is_taken),
-                channel => session.confirm(channel, tag.sequence, is_taken),
+                COMMITS => self.transactions.record_outcome(tag.sequence, is_accepted),
+                channel => session.confirm(channel, tag.sequence, is_accepted),
             }
         }
-        for answer in self.transactions.answers() {
+        for reply in self.transactions.take_replies() {
             // The connection holds the other end.
-            let _ = self.inbox.send(answer);
+            let _ = self.inbox.send(reply);
         }
     }
 }

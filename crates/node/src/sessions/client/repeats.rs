@@ -4,23 +4,26 @@
 //! earlier answer it would go on, and a purge that waits at a new leader would take what the client
 //! publishes next. A question's id tells which one an answer is to.
 
-use crate::wire::{Answer, Ask};
+use crate::wire::{QueueRequestKind, QueueResponse};
 
 /// The place of a repeat's number in a question's id: above the session's own count of requests,
-/// and below [`super::OWN_REQUEST`].
+/// and below [`super::INTERNAL_REQUEST`].
 const SHIFT: u32 = 47;
 
 /// How often a request was asked again, and what came of the earlier times.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Repeats {
+pub(super) struct Retries {
     last: u16,
     purged: u64,
 }
 
-impl Repeats {
+impl Retries {
     /// The request is asked once more.
-    pub(super) fn count(&mut self, ask: &Ask) {
-        if matches!(ask, Ask::Purge | Ask::Delete { .. }) {
+    pub(super) fn count(&mut self, kind: &QueueRequestKind) {
+        if matches!(
+            kind,
+            QueueRequestKind::Purge | QueueRequestKind::Delete { .. }
+        ) {
             self.last = self.last.wrapping_add(1);
         }
     }
@@ -36,15 +39,23 @@ impl Repeats {
     }
 
     /// The answer for the client; none while a later question may still act.
-    pub(super) fn answered(&mut self, ask: &Ask, repeat: u16, answer: Answer) -> Option<Answer> {
-        let is_last = repeat == self.last;
-        if let (Ask::Purge, Answer::Counted(count)) = (ask, &answer) {
+    pub(super) fn handle_response(
+        &mut self,
+        kind: &QueueRequestKind,
+        attempt: u16,
+        response: QueueResponse,
+    ) -> Option<QueueResponse> {
+        let is_last = attempt == self.last;
+        if let (QueueRequestKind::Purge, QueueResponse::MessageCount(count)) = (kind, &response) {
             self.purged = self.purged.saturating_add(*count);
-            return is_last.then_some(Answer::Counted(self.purged));
+            return is_last.then_some(QueueResponse::MessageCount(self.purged));
         }
         // A deletion that is done leaves the later one nothing to do.
-        let is_undone = matches!(answer, Answer::Refused { .. } | Answer::NotHere);
-        (is_last || !is_undone).then_some(answer)
+        let had_no_effect = matches!(
+            response,
+            QueueResponse::Refused { .. } | QueueResponse::NotLeader
+        );
+        (is_last || !had_no_effect).then_some(response)
     }
 }
 
@@ -53,43 +64,52 @@ mod tests {
     use super::*;
 
     /// The answers that a client gets if its request is asked twice, and answered so.
-    fn told(ask: &Ask, answers: [Answer; 2]) -> [String; 2] {
-        let mut repeats = Repeats::default();
-        let first = repeats.id(7);
-        repeats.count(ask);
-        let mut ids = [first, repeats.id(7)].into_iter();
-        answers.map(|answer| {
-            let (request, repeat) = Repeats::split(ids.next().unwrap());
+    fn client_results(kind: &QueueRequestKind, responses: [QueueResponse; 2]) -> [String; 2] {
+        let mut retries = Retries::default();
+        let first = retries.id(7);
+        retries.count(kind);
+        let mut ids = [first, retries.id(7)].into_iter();
+        responses.map(|response| {
+            let (request, attempt) = Retries::split(ids.next().unwrap());
             assert_eq!(request, 7);
-            format!("{:?}", repeats.answered(ask, repeat, answer))
+            format!("{:?}", retries.handle_response(kind, attempt, response))
         })
     }
 
     #[test]
-    fn a_purge_is_answered_after_its_last_repeat_with_all_that_it_took() {
-        let answers = [Answer::Counted(5), Answer::Counted(1)];
-        assert_eq!(told(&Ask::Purge, answers), ["None", "Some(Counted(6))"]);
+    fn retried_purge_returns_total_after_last_attempt() {
+        let responses = [
+            QueueResponse::MessageCount(5),
+            QueueResponse::MessageCount(1),
+        ];
+        assert_eq!(
+            client_results(&QueueRequestKind::Purge, responses),
+            ["None", "Some(Counted(6))"]
+        );
     }
 
     #[test]
-    fn a_deletion_is_not_refused_while_its_repeat_may_delete() {
-        let delete = Ask::Delete {
+    fn deletion_is_not_refused_while_retry_is_pending() {
+        let delete = QueueRequestKind::Delete {
             if_unused: true,
             if_empty: false,
             user: String::new(),
             peer: String::new(),
         };
-        let refused = Answer::Refused {
+        let refused = QueueResponse::Refused {
             code: 406,
             text: String::new(),
         };
-        let answers = [refused, Answer::Counted(2)];
-        assert_eq!(told(&delete, answers), ["None", "Some(Counted(2))"]);
+        let responses = [refused, QueueResponse::MessageCount(2)];
+        assert_eq!(
+            client_results(&delete, responses),
+            ["None", "Some(Counted(2))"]
+        );
     }
 
     #[test]
-    fn a_nodes_own_requests_keep_their_ids() {
-        let own = super::super::OWN_REQUEST + 3;
-        assert_eq!(Repeats::split(own), (own, 0));
+    fn internal_request_id_is_unchanged_by_split() {
+        let own = super::super::INTERNAL_REQUEST + 3;
+        assert_eq!(Retries::split(own), (own, 0));
     }
 }

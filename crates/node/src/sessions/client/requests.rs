@@ -1,30 +1,34 @@
 //! Requests of a session that queue owners answer.
 
 use super::{
-    ATTACHMENT_SHIFT, Asked, Attachment, Client, Fence, OWN_REQUEST, RETRY_PAUSE, Repeats, Take,
-    Then,
+    ATTACHMENT_SHIFT, Attachment, Client, Fence, INTERNAL_REQUEST, PendingGet, PendingQueueRequest,
+    RETRY_DELAY, ResponseAction, Retries,
 };
-use crate::node::COMMAND_DEADLINE;
-use crate::node::directory::owners::Address;
-use crate::sessions::connection::Inbox;
-use crate::wire::{Answer, Ask, Deliveries, Question, Settled, ToOwner, ToSession};
+use crate::node::COMMAND_TIMEOUT;
+use crate::node::directory::owners::WorkerAddress;
+use crate::sessions::connection::InboxMessage;
+use crate::wire::{
+    Deliveries, QueueRequest, QueueRequestKind, QueueResponse, SettlementItem, ToQueueLeader,
+    ToSession,
+};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 use warren_consensus::{ProposeError, Proposed};
-use warren_model::command::Place;
+use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::{
-    Command, NodeId, Outcome, QueueId, QueueRef, Refusal, Settlement, ShardId, Terms,
+    Command, CommandOutcome, ConsumerOptions, NodeId, QueueId, QueueRef, Refusal, Settlement,
+    ShardId,
 };
-use warren_session::{Got, Host as _, Reply, Session};
+use warren_session::{GetDelivery, Host as _, HostReply, Session};
 
 /// Why a queue that is there cannot be asked, in the words that clients know.
-const DOWN: &str =
+const QUEUE_DOWN: &str =
     "the home node of the durable queue is down or inaccessible; try again when it is back";
 
 /// The refusal of a purge or a deletion that an owner may have got: work that it has begun may be
 /// committed yet.
-const DONE_OR_NOT: &str = "the queue's owner did not answer in time; the queue may or may not be purged or deleted; connect to another node and look";
+const OUTCOME_UNKNOWN: &str = "the queue's owner did not answer in time; the queue may or may not be purged or deleted; connect to another node and look";
 
 impl Client {
     /// Asks every lane that knows of this session whether it has dealt with what was sent before.
@@ -35,36 +39,36 @@ impl Client {
         self.flush();
         if channel == 0 && self.has_unfinished_requests() {
             // The client's requests are done before its close is answered.
-            self.ends = Some(id);
+            self.closing_fence = Some(id);
             return;
         }
-        let mut open = BTreeMap::new();
-        for &address in self.publisher.known_to() {
+        let mut pending = BTreeMap::new();
+        for &address in self.publisher.contacted_workers() {
             if channel == 0 {
                 let _ = self
                     .node
-                    .send_to_lane(address, ToOwner::SessionGone(self.id));
+                    .send_to_worker(address, ToQueueLeader::SessionGone(self.id));
             }
-            self.last_own_request += 1;
-            let question = Question {
+            self.last_internal_request += 1;
+            let message = QueueRequest {
                 session: self.id,
-                id: self.last_own_request,
+                id: self.last_internal_request,
                 queue: QueueId::default(),
-                ask: Ask::Fence,
+                kind: QueueRequestKind::Fence,
             };
             if self
                 .node
-                .send_to_lane(address, ToOwner::Ask(question))
+                .send_to_worker(address, ToQueueLeader::Request(message))
                 .is_ok()
             {
-                open.insert(self.last_own_request, address.node);
+                pending.insert(self.last_internal_request, address.node);
             }
         }
         if channel == 0 && self.exclusive {
             self.exclusive = false;
-            self.last_own_request += 1;
-            let own = self.last_own_request;
-            open.insert(own, self.node.id());
+            self.last_internal_request += 1;
+            let own = self.last_internal_request;
+            pending.insert(own, self.node.id());
             let (inbox, deleted) = (
                 self.inbox.clone(),
                 self.node
@@ -73,89 +77,105 @@ impl Client {
             );
             tokio::spawn(async move {
                 // However it ends, the client is not kept waiting for longer than a command may take.
-                let _ = tokio::time::timeout(COMMAND_DEADLINE, deleted).await;
-                let _ = inbox.send(Inbox::Owner(ToSession::Answer {
+                let _ = tokio::time::timeout(COMMAND_TIMEOUT, deleted).await;
+                let _ = inbox.send(InboxMessage::Queue(ToSession::Response {
                     id: own,
-                    answer: Answer::Done,
+                    response: QueueResponse::Done,
                 }));
             });
         }
-        if open.is_empty() {
-            let _ = self.inbox.send(Inbox::Reply {
+        if pending.is_empty() {
+            let _ = self.inbox.send(InboxMessage::Reply {
                 channel,
                 id,
-                reply: Reply::Done,
+                reply: HostReply::Done,
             });
         } else {
-            self.fences.push(Fence { open, channel, id });
+            self.fences.push(Fence {
+                pending,
+                channel,
+                id,
+            });
         }
     }
 
     /// A client need not wait for answers before it closes. Some requests wait for publishes, and a
     /// new leader may turn some away, to be asked again.
     fn has_unfinished_requests(&self) -> bool {
-        let may_be_asked_again =
-            |asked: &Asked| asked.ask.is_harmful_if_late() && asked.ask.consumer().is_none();
-        !self.behind.is_empty() || self.asked.values().any(may_be_asked_again)
+        let may_be_retried = |request: &PendingQueueRequest| {
+            request.kind.is_harmful_if_late() && request.kind.consumer().is_none()
+        };
+        !self.held_back.is_empty() || self.pending.values().any(may_be_retried)
     }
 
     /// Takes lanes that have answered, or never will, out of the fences; answers those that are done.
-    pub(super) fn pass_fences(
+    pub(super) fn advance_fences(
         &mut self,
         session: &mut Session,
         passed: impl Fn(u64, NodeId) -> bool,
     ) {
         for fence in &mut self.fences {
-            fence.open.retain(|&id, node| !passed(id, *node));
+            fence.pending.retain(|&id, node| !passed(id, *node));
         }
-        let done: Vec<Fence> = self.fences.extract_if(.., |f| f.open.is_empty()).collect();
+        let done: Vec<Fence> = self
+            .fences
+            .extract_if(.., |f| f.pending.is_empty())
+            .collect();
         for fence in done {
-            session.reply(fence.channel, fence.id, Reply::Done, self);
+            session.reply(fence.channel, fence.id, HostReply::Done, self);
         }
     }
 
     /// An owner's answer.
-    pub(crate) fn answered(&mut self, session: &mut Session, id: u64, answer: Answer) {
-        if self.fences.iter().any(|f| f.open.contains_key(&id)) {
-            return self.pass_fences(session, |open, _| open == id);
+    pub(crate) fn handle_response(
+        &mut self,
+        session: &mut Session,
+        id: u64,
+        response: QueueResponse,
+    ) {
+        if self.fences.iter().any(|f| f.pending.contains_key(&id)) {
+            return self.advance_fences(session, |open, _| open == id);
         }
-        let (id, repeat) = Repeats::split(id);
-        let Some(mut asked) = self.asked.remove(&id) else {
-            if let Answer::Got { deliveries, .. } = answer {
-                self.give_back_unwanted(id, &deliveries);
-            } else if let Answer::Attached { lost } = answer {
-                self.claimed_in_vain(session, id, &lost);
+        let (id, attempt) = Retries::split(id);
+        let Some(mut request) = self.pending.remove(&id) else {
+            if let QueueResponse::GetOk { deliveries, .. } = response {
+                self.requeue_duplicate_get(id, &deliveries);
+            } else if let QueueResponse::Attached { lost } = response {
+                self.handle_rejected_claims(session, id, &lost);
             }
             return;
         };
-        let Some(answer) = asked.repeats.answered(&asked.ask, repeat, answer) else {
-            self.asked.insert(id, asked);
+        let Some(response) = request
+            .retries
+            .handle_response(&request.kind, attempt, response)
+        else {
+            self.pending.insert(id, request);
             return;
         };
-        match (answer, &asked.then) {
-            (Answer::NotHere, _) => self.ask_later(id, asked),
-            (Answer::Counts { messages: had, .. }, Then::Delete { .. }) => {
-                if let Then::Delete { messages, .. } = &mut asked.then {
+        match (response, &request.on_response) {
+            (QueueResponse::NotLeader, _) => self.schedule_retry(id, request),
+            (QueueResponse::Counts { messages: had, .. }, ResponseAction::Delete { .. }) => {
+                if let ResponseAction::Delete { messages, .. } = &mut request.on_response {
                     *messages = had;
                 }
-                self.asked.insert(id, asked);
+                self.pending.insert(id, request);
             }
-            (Answer::Refused { .. }, &Then::Reattached(consumer)) => {
-                self.cancelled(session, consumer)
+            (QueueResponse::Refused { .. }, &ResponseAction::Reattached(consumer)) => {
+                self.handle_cancelled(session, consumer)
             }
-            (answer, &Then::Reattached(consumer)) => {
+            (response, &ResponseAction::Reattached(consumer)) => {
                 let Some(attachment) = self.attachments.get_mut(&consumer) else {
                     return;
                 };
-                attachment.address = asked.to;
-                if let Answer::Attached { lost } = answer
+                attachment.address = request.to;
+                if let QueueResponse::Attached { lost } = response
                     && !lost.is_empty()
                 {
-                    attachment.lose(session, consumer, &lost);
+                    attachment.report_lost(session, consumer, &lost);
                 }
             }
             (
-                Answer::Got {
+                QueueResponse::GetOk {
                     remaining,
                     deliveries,
                 },
@@ -168,55 +188,58 @@ impl Client {
                 else {
                     return;
                 };
-                let (count, term) = self
+                let (epoch_bits, term) = self
                     .attachments
                     .get(&item.consumer)
-                    .map_or((0, 0), |a| (a.count << ATTACHMENT_SHIFT, a.term));
+                    .map_or((0, 0), |a| (a.epoch << ATTACHMENT_SHIFT, a.term));
                 if deliveries.term < term {
                     // By an earlier leader; the one of now was asked, too.
-                    self.asked.insert(id, asked);
+                    self.pending.insert(id, request);
                     return;
                 }
                 if let Some(attachment) = self.attachments.get_mut(&item.consumer) {
-                    attachment.got = (id, item.position);
+                    attachment.last_get = (id, item.position);
                 }
-                if matches!(asked.then, Then::Take) {
-                    let take = Take {
-                        channel: asked.channel,
+                if matches!(request.on_response, ResponseAction::SettleGet) {
+                    let get = PendingGet {
+                        channel: request.channel,
                         id,
                         block: block.clone(),
                         offset: item.offset,
-                        position: item.position | count,
+                        position: item.position | epoch_bits,
                         redelivered: item.redelivered,
                         remaining,
                     };
-                    return self.take(item.consumer, take);
+                    return self.settle_get(item.consumer, get);
                 }
                 match Message::read(block, item.offset) {
                     Ok(message) => {
-                        let got = Got {
-                            position: item.position | count,
+                        let got = GetDelivery {
+                            position: item.position | epoch_bits,
                             redelivered: item.redelivered,
                             remaining,
                             message,
                         };
-                        session.got(asked.channel, id, &got, self);
+                        session.deliver_get(request.channel, id, &got, self);
                     }
                     Err(error) => session.reply(
-                        asked.channel,
+                        request.channel,
                         id,
-                        Reply::Refused(Refusal::new(541, error.to_string())),
+                        HostReply::Refused(Refusal::new(541, error.to_string())),
                         self,
                     ),
                 }
             }
-            (answer, Then::Reply | Then::Take | Then::Delete { .. }) => {
-                if let (Ask::Consume { consumer, .. }, Answer::Refused { .. }) =
-                    (&asked.ask, &answer)
+            (
+                response,
+                ResponseAction::Reply | ResponseAction::SettleGet | ResponseAction::Delete { .. },
+            ) => {
+                if let (QueueRequestKind::Consume { consumer, .. }, QueueResponse::Refused { .. }) =
+                    (&request.kind, &response)
                 {
                     self.attachments.remove(consumer);
                 }
-                session.reply(asked.channel, id, reply_of(answer), self);
+                session.reply(request.channel, id, to_reply(response), self);
             }
         }
     }
@@ -224,56 +247,61 @@ impl Client {
     /// A get that is asked again may be answered twice: by an earlier release, or if its getter was
     /// attached anew in between. A second message would be held for as long as the channel lasts,
     /// though its client never sees it.
-    fn give_back_unwanted(&mut self, id: u64, deliveries: &Deliveries) {
+    fn requeue_duplicate_get(&mut self, id: u64, deliveries: &Deliveries) {
         for item in &deliveries.items {
             // An earlier leader's deliveries are void, and both answers may bring one message.
             if let Some(attachment) = self.attachments.get(&item.consumer)
                 && deliveries.term >= attachment.term
-                && attachment.got != (id, item.position)
+                && attachment.last_get != (id, item.position)
             {
-                let position = item.position | attachment.count << ATTACHMENT_SHIFT;
+                let position = item.position | attachment.epoch << ATTACHMENT_SHIFT;
                 self.settle(item.consumer, position, Settlement::Requeue);
             }
         }
     }
 
     /// Settles what was got; see [`Take`].
-    fn take(&mut self, consumer: u32, take: Take) {
+    fn settle_get(&mut self, consumer: u32, take: PendingGet) {
         let Some(attachment) = self.attachments.get(&consumer) else {
             return;
         };
         let (Some(shard), queue) = (attachment.shard(), attachment.queue.id) else {
             return;
         };
-        let settled = Settled {
+        let settled = SettlementItem {
             queue,
             consumer,
             position: take.position & ((1 << ATTACHMENT_SHIFT) - 1),
-            settlement: Settlement::Got,
+            settlement: Settlement::AutoAckGet,
         };
         self.publisher.settle_with_receipt(shard, settled, take.id);
-        self.takes.insert(take.id, take);
+        self.pending_gets.insert(take.id, take);
     }
 
     /// Gives a client what it got, now that it is settled.
-    pub(super) fn give(&mut self, session: &mut Session, take: &Take, is_settled: bool) {
-        let (channel, id) = (take.channel, take.id);
+    pub(super) fn complete_get(
+        &mut self,
+        session: &mut Session,
+        get: &PendingGet,
+        is_settled: bool,
+    ) {
+        let (channel, id) = (get.channel, get.id);
         if !is_settled {
-            let reply = Reply::Refused(Refusal::not_found(DOWN));
+            let reply = HostReply::Refused(Refusal::not_found(QUEUE_DOWN));
             return session.reply(channel, id, reply, self);
         }
-        match Message::read(&take.block, take.offset) {
+        match Message::read(&get.block, get.offset) {
             Ok(message) => {
-                let got = Got {
-                    position: take.position,
-                    redelivered: take.redelivered,
-                    remaining: take.remaining,
+                let got = GetDelivery {
+                    position: get.position,
+                    redelivered: get.redelivered,
+                    remaining: get.remaining,
                     message,
                 };
-                session.got(channel, id, &got, self);
+                session.deliver_get(channel, id, &got, self);
             }
             Err(error) => {
-                let reply = Reply::Refused(Refusal::new(541, error.to_string()));
+                let reply = HostReply::Refused(Refusal::new(541, error.to_string()));
                 session.reply(channel, id, reply, self);
             }
         }
@@ -281,7 +309,7 @@ impl Client {
 
     /// Deletes a queue whose owner does not answer, whatever it holds, or that was deleted meanwhile: answered when no node routes to it any more.
     /// `messages` is what an owner that began with it has said of it.
-    fn delete_unasked(
+    fn delete_without_leader(
         &mut self,
         channel: u16,
         id: u64,
@@ -295,75 +323,82 @@ impl Client {
             only: Some(queue),
             session: self.id,
         };
-        let who = || self.who();
-        let proposed = self.node.propose_for(&who, command, COMMAND_DEADLINE);
+        let actor = || self.actor();
+        let proposed = self.node.propose_for(&actor, command, COMMAND_TIMEOUT);
         let inbox = self.inbox.clone();
         tokio::spawn(async move {
-            let reply = match changed(proposed.await) {
-                Ok(()) => Reply::Counted(messages),
-                Err(refusal) => Reply::Refused(refusal),
+            let reply = match into_refusal_result(proposed.await) {
+                Ok(()) => HostReply::MessageCount(messages),
+                Err(refusal) => HostReply::Refused(refusal),
             };
-            let _ = inbox.send(Inbox::Reply { channel, id, reply });
+            let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
         });
     }
 
-    pub(super) fn ask(&mut self, channel: u16, id: u64, queue: QueueRef, ask: Ask, then: Then) {
-        let asked = Asked {
+    pub(super) fn start_request(
+        &mut self,
+        channel: u16,
+        id: u64,
+        queue: QueueRef,
+        kind: QueueRequestKind,
+        on_response: ResponseAction,
+    ) {
+        let request = PendingQueueRequest {
             to: None,
             sent: false,
-            repeats: Repeats::default(),
+            retries: Retries::default(),
             channel,
             queue,
-            ask,
-            until: Instant::now() + COMMAND_DEADLINE,
-            then,
+            kind,
+            deadline: Instant::now() + COMMAND_TIMEOUT,
+            on_response,
         };
         self.flush();
-        if let Some(batch) = self.publishes_before(&asked) {
-            self.behind.insert(id, batch);
+        if let Some(batch) = self.publishes_before(&request) {
+            self.held_back.insert(id, batch);
         }
-        self.ask_owner(id, asked);
+        self.send_request(id, request);
     }
 
     /// The last batch under way with a publish to the queue, if the answer depends on that: a
     /// replicated queue has a message once its log has it, and a channel's commands take effect
     /// after its publishes.
-    fn publishes_before(&self, asked: &Asked) -> Option<(ShardId, u64)> {
-        let Place::Shard(shard) = asked.queue.place else {
+    fn publishes_before(&self, request: &PendingQueueRequest) -> Option<(ShardId, u64)> {
+        let QueueLocation::Shard(shard) = request.queue.location else {
             return None;
         };
-        match asked.ask {
-            Ask::Count | Ask::Get { .. } | Ask::Purge => {}
+        match request.kind {
+            QueueRequestKind::Count | QueueRequestKind::Get { .. } | QueueRequestKind::Purge => {}
             // The owner takes a deletion's count when all before it is in the log.
-            Ask::Delete { .. }
-            | Ask::Consume { .. }
-            | Ask::Reattach { .. }
-            | Ask::Cancel { .. }
-            | Ask::Terms { .. }
-            | Ask::Ages { .. }
-            | Ask::Operate(_)
-            | Ask::Fence => return None,
+            QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Reattach { .. }
+            | QueueRequestKind::Cancel { .. }
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. }
+            | QueueRequestKind::Admin(_)
+            | QueueRequestKind::Fence => return None,
         }
-        let number = self.publisher.last_batch_for(shard, asked.queue.id)?;
+        let number = self.publisher.last_batch_for(shard, request.queue.id)?;
         Some((shard, number))
     }
 
     /// Asks what has waited for publishes that have an outcome by now.
-    pub(super) fn ask_what_waited(&mut self) {
-        let (publisher, asked) = (&self.publisher, &self.asked);
+    pub(super) fn send_held_back(&mut self) {
+        let (publisher, pending) = (&self.publisher, &self.pending);
         let waits = |id: &u64, (shard, number): &(ShardId, u64)| {
             // A request that was not answered in time is refused by now.
-            asked.contains_key(id) && publisher.is_in_flight(*shard, *number)
+            pending.contains_key(id) && publisher.is_in_flight(*shard, *number)
         };
-        let over = self.behind.extract_if(.., |id, batch| !waits(id, batch));
+        let over = self.held_back.extract_if(.., |id, batch| !waits(id, batch));
         for id in over.map(|(id, _)| id).collect::<Vec<_>>() {
-            if let Some(asked) = self.asked.remove(&id) {
-                self.ask_owner(id, asked);
+            if let Some(request) = self.pending.remove(&id) {
+                self.send_request(id, request);
             }
         }
-        if self.ends.is_some()
+        if self.closing_fence.is_some()
             && !self.has_unfinished_requests()
-            && let Some(id) = self.ends.take()
+            && let Some(id) = self.closing_fence.take()
         {
             self.fence(0, id);
         }
@@ -371,135 +406,152 @@ impl Client {
 
     /// The connection is over: purges take effect all the same, though not on publishes that are
     /// still under way.
-    pub(super) fn purge_what_waited(&mut self) {
-        for id in std::mem::take(&mut self.behind).into_keys() {
-            let purge = self.asked.remove(&id).filter(|a| a.ask == Ask::Purge);
-            if let Some(asked) = purge {
-                self.ask_owner(id, asked);
+    pub(super) fn send_held_back_purges(&mut self) {
+        for id in std::mem::take(&mut self.held_back).into_keys() {
+            let purge = self
+                .pending
+                .remove(&id)
+                .filter(|a| a.kind == QueueRequestKind::Purge);
+            if let Some(request) = purge {
+                self.send_request(id, request);
             }
         }
     }
 
-    pub(super) fn ask_owner(&mut self, id: u64, mut asked: Asked) {
+    pub(super) fn send_request(&mut self, id: u64, mut request: PendingQueueRequest) {
         self.flush();
-        if self.behind.contains_key(&id) {
-            asked.to = None;
-            self.asked.insert(id, asked);
+        if self.held_back.contains_key(&id) {
+            request.to = None;
+            self.pending.insert(id, request);
             return;
         }
         // Over a new link it must not overtake its getter's settlements and what that holds: the
         // leader would take all of that back.
-        if let Ask::Get { consumer, .. } = asked.ask
-            && (self.attachments.get(&consumer)).is_some_and(|getter| getter.is_cut_off)
+        if let QueueRequestKind::Get { consumer, .. } = request.kind
+            && (self.attachments.get(&consumer)).is_some_and(|getter| getter.is_disconnected)
         {
-            return self.ask_later(id, asked);
+            return self.schedule_retry(id, request);
         }
-        asked.to = self.node.owner_of(asked.queue);
-        let Some(address) = asked.to else {
-            return self.ask_later(id, asked);
+        request.to = self.node.worker_for_queue(request.queue);
+        let Some(address) = request.to else {
+            return self.schedule_retry(id, request);
         };
-        if let Ask::Consume { consumer, .. }
-        | Ask::Reattach { consumer, .. }
-        | Ask::Get { consumer, .. } = asked.ask
+        if let QueueRequestKind::Consume { consumer, .. }
+        | QueueRequestKind::Reattach { consumer, .. }
+        | QueueRequestKind::Get { consumer, .. } = request.kind
             && let Some(attachment) = self.attachments.get_mut(&consumer)
         {
             attachment.address = Some(address);
             if let Some(leader) = attachment.shard().and_then(|s| self.node.leaders().get(s)) {
                 attachment.term = leader.term;
-                if let (Ask::Consume { .. }, Some(first)) =
-                    (&asked.ask, &mut attachment.ends_after_term)
+                if let (QueueRequestKind::Consume { .. }, Some(first)) =
+                    (&request.kind, &mut attachment.cancel_after_term)
                 {
                     *first = leader.term;
                 }
             }
         }
-        self.publisher.make_known_to(address);
-        self.state_terms(address, &asked);
-        if asked.sent {
-            asked.repeats.count(&asked.ask);
+        self.publisher.add_contacted_worker(address);
+        self.send_consumer_options(address, &request);
+        if request.sent {
+            request.retries.count(&request.kind);
         }
-        let question = Question {
+        let message = QueueRequest {
             session: self.id,
-            id: asked.repeats.id(id),
-            queue: asked.queue.id,
-            ask: asked.ask.clone(),
+            id: request.retries.id(id),
+            queue: request.queue.id,
+            kind: request.kind.clone(),
         };
         if self
             .node
-            .send_to_lane(address, ToOwner::Ask(question))
+            .send_to_worker(address, ToQueueLeader::Request(message))
             .is_err()
         {
-            return self.ask_later(id, asked);
+            return self.schedule_retry(id, request);
         }
-        asked.sent = true;
-        self.asked.insert(id, asked);
+        request.sent = true;
+        self.pending.insert(id, request);
     }
 
     /// Tells an owner the terms of the consumer that it is asked for next, if it has any.
-    fn state_terms(&self, address: Address, asked: &Asked) {
-        if let Some(consumer) = asked.ask.consumer()
+    fn send_consumer_options(&self, address: WorkerAddress, request: &PendingQueueRequest) {
+        if let Some(consumer) = request.kind.consumer()
             && let Some(&Attachment { terms, .. }) = self.attachments.get(&consumer)
-            && terms != Terms::default()
-            && self.knows_rules()
+            && terms != ConsumerOptions::default()
+            && self.supports_queue_settings()
         {
-            self.tell(address, asked.queue.id, Ask::Terms { consumer, terms });
+            self.send_supplement(
+                address,
+                request.queue.id,
+                QueueRequestKind::ConsumerOptions {
+                    consumer,
+                    options: terms,
+                },
+            );
         }
     }
 
     /// Sends an addition to a question. If it is lost, so is the link, and both are sent again.
-    pub(super) fn tell(&self, address: Address, queue: QueueId, ask: Ask) {
-        let question = Question {
+    pub(super) fn send_supplement(
+        &self,
+        address: WorkerAddress,
+        queue: QueueId,
+        kind: QueueRequestKind,
+    ) {
+        let message = QueueRequest {
             session: self.id,
-            id: OWN_REQUEST,
+            id: INTERNAL_REQUEST,
             queue,
-            ask,
+            kind,
         };
-        let _ = self.node.send_to_lane(address, ToOwner::Ask(question));
+        let _ = self
+            .node
+            .send_to_worker(address, ToQueueLeader::Request(message));
     }
 
     /// The owner cannot be reached, or is another one by now: tries again after a pause, until the deadline.
-    pub(super) fn ask_later(&mut self, id: u64, mut asked: Asked) {
-        asked.to = None;
-        self.asked.insert(id, asked);
+    pub(super) fn schedule_retry(&mut self, id: u64, mut request: PendingQueueRequest) {
+        request.to = None;
+        self.pending.insert(id, request);
         let inbox = self.inbox.clone();
         tokio::spawn(async move {
-            tokio::time::sleep(RETRY_PAUSE).await;
-            let _ = inbox.send(Inbox::AskAgain(id));
+            tokio::time::sleep(RETRY_DELAY).await;
+            let _ = inbox.send(InboxMessage::RetryRequest(id));
         });
     }
 
     /// When something that was asked of an owner must be answered at the latest.
-    pub(super) fn answer_deadline(&self) -> Option<Instant> {
-        let asked = self.asked.values();
-        asked
-            .filter(|a| a.must_be_answered())
-            .map(|a| a.until)
+    pub(super) fn request_deadline(&self) -> Option<Instant> {
+        let requests = self.pending.values();
+        requests
+            .filter(|a| a.can_time_out())
+            .map(|a| a.deadline)
             .min()
     }
 
     /// Refuses what was asked of an owner that does not answer in time: one that leads and has no majority, for instance.
     pub(crate) fn refuse_overdue(&mut self, session: &mut Session) {
         let now = Instant::now();
-        let overdue = |a: &Asked| a.must_be_answered() && a.until <= now;
+        let overdue = |a: &PendingQueueRequest| a.can_time_out() && a.deadline <= now;
         let ids: Vec<u64> = self
-            .asked
+            .pending
             .iter()
             .filter(|(_, a)| overdue(a))
             .map(|(id, _)| *id)
             .collect();
         for id in ids {
-            if let Some(asked) = self.asked.get_mut(&id) {
-                asked.to = None;
+            if let Some(request) = self.pending.get_mut(&id) {
+                request.to = None;
             }
-            self.ask_again(session, id);
+            self.retry_request(session, id);
         }
     }
 
-    pub(crate) fn ask_again(&mut self, session: &mut Session, id: u64) {
-        if self.asked.get(&id).is_none_or(|a| a.to.is_some()) {
+    pub(crate) fn retry_request(&mut self, session: &mut Session, id: u64) {
+        if self.pending.get(&id).is_none_or(|a| a.to.is_some()) {
             return;
         }
-        let Some(asked) = self.asked.remove(&id) else {
+        let Some(request) = self.pending.remove(&id) else {
             return;
         };
         let gone = self
@@ -507,105 +559,108 @@ impl Client {
             .metadata()
             .table()
             .read()
-            .queue_by_id(asked.queue.id)
+            .queue_by_id(request.queue.id)
             .is_none();
-        let is_in_vain = asked.must_be_answered()
-            && matches!(asked.queue.place, Place::Shard(shard) if self.node.is_stranded(shard));
-        if !gone && !is_in_vain && Instant::now() < asked.until {
-            return self.ask_owner(id, asked);
+        let is_unavailable = request.can_time_out()
+            && matches!(request.queue.location, QueueLocation::Shard(shard) if self.node.is_shard_unavailable(shard));
+        if !gone && !is_unavailable && Instant::now() < request.deadline {
+            return self.send_request(id, request);
         }
-        if let Then::Reattached(consumer) = asked.then {
-            if let Ask::Reattach { .. } = asked.ask
+        if let ResponseAction::Reattached(consumer) = request.on_response {
+            if let QueueRequestKind::Reattach { .. } = request.kind
                 && !gone
             {
-                let held = self.held_by(session, |c| c == consumer);
-                return self.reattach(consumer, held);
+                let unacked = self.unacked_of(session, |c| c == consumer);
+                return self.reattach(consumer, unacked);
             }
             if gone {
-                return self.cancelled(session, consumer);
+                return self.handle_cancelled(session, consumer);
             }
             // Its queue is there, so the owner comes back or is replaced.
-            return self.ask_owner(
+            return self.send_request(
                 id,
-                Asked {
-                    until: Instant::now() + COMMAND_DEADLINE,
-                    ..asked
+                PendingQueueRequest {
+                    deadline: Instant::now() + COMMAND_TIMEOUT,
+                    ..request
                 },
             );
         }
-        let reply = match asked.ask {
-            Ask::Cancel { .. } => Reply::Done,
-            Ask::Delete {
+        let reply = match request.kind {
+            QueueRequestKind::Cancel { .. } => HostReply::Done,
+            QueueRequestKind::Delete {
                 if_unused,
                 if_empty,
                 ..
             } if gone || !(if_unused || if_empty) => {
                 // Nobody holds contents that could be asked about. If it is gone here, others may route to it yet: the log's answer waits for them.
-                if let Then::Delete { name, messages } = asked.then {
-                    let (channel, queue) = (asked.channel, asked.queue.id);
-                    return self.delete_unasked(channel, id, queue, name, messages);
+                if let ResponseAction::Delete { name, messages } = request.on_response {
+                    let (channel, queue) = (request.channel, request.queue.id);
+                    return self.delete_without_leader(channel, id, queue, name, messages);
                 }
-                Reply::Counted(0)
+                HostReply::MessageCount(0)
             }
-            Ask::Delete { .. } | Ask::Purge if asked.sent && !gone => {
-                Reply::Refused(Refusal::new(320, DONE_OR_NOT))
+            QueueRequestKind::Delete { .. } | QueueRequestKind::Purge if request.sent && !gone => {
+                HostReply::Refused(Refusal::new(320, OUTCOME_UNKNOWN))
             }
-            Ask::Count
-            | Ask::Consume { .. }
-            | Ask::Reattach { .. }
-            | Ask::Get { .. }
-            | Ask::Purge
-            | Ask::Delete { .. }
-            | Ask::Terms { .. }
-            | Ask::Ages { .. }
-            | Ask::Operate(_)
-            | Ask::Fence => {
-                if let Ask::Consume { consumer, .. } = asked.ask {
+            QueueRequestKind::Count
+            | QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Reattach { .. }
+            | QueueRequestKind::Get { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. }
+            | QueueRequestKind::Admin(_)
+            | QueueRequestKind::Fence => {
+                if let QueueRequestKind::Consume { consumer, .. } = request.kind {
                     // Its owner may have it by now.
                     self.release(consumer);
                 }
-                Reply::Refused(if gone {
-                    Refusal::deleted_meanwhile()
+                HostReply::Refused(if gone {
+                    Refusal::queue_deleted()
                 } else {
-                    Refusal::not_found(DOWN)
+                    Refusal::not_found(QUEUE_DOWN)
                 })
             }
         };
-        session.reply(asked.channel, id, reply, self);
+        session.reply(request.channel, id, reply, self);
     }
 }
 
-fn reply_of(answer: Answer) -> Reply {
-    match answer {
-        Answer::Done => Reply::Done,
-        Answer::Counts {
+fn to_reply(response: QueueResponse) -> HostReply {
+    match response {
+        QueueResponse::Done => HostReply::Done,
+        QueueResponse::Counts {
             messages,
             consumers,
-        } => Reply::Counts {
+        } => HostReply::Counts {
             messages,
             consumers,
         },
-        Answer::Counted(count) => Reply::Counted(count),
-        Answer::Empty => Reply::Empty,
-        Answer::Refused { code, text } => Reply::Refused(Refusal { code, text }),
-        Answer::Got { .. } | Answer::NotHere | Answer::Attached { .. } | Answer::Found { .. } => {
-            Reply::Refused(Refusal::new(541, "unexpected answer of a queue's owner"))
+        QueueResponse::MessageCount(count) => HostReply::MessageCount(count),
+        QueueResponse::Empty => HostReply::Empty,
+        QueueResponse::Refused { code, text } => HostReply::Refused(Refusal { code, text }),
+        QueueResponse::GetOk { .. }
+        | QueueResponse::NotLeader
+        | QueueResponse::Attached { .. }
+        | QueueResponse::Browsed { .. } => {
+            HostReply::Refused(Refusal::new(541, "unexpected answer of a queue's owner"))
         }
     }
 }
 
 /// The result of a change whose outcome is nothing but that it is made.
-pub(crate) fn changed(result: Result<Proposed, ProposeError>) -> Result<(), Refusal> {
+pub(crate) fn into_refusal_result(result: Result<Proposed, ProposeError>) -> Result<(), Refusal> {
     match result.map(|proposed| proposed.outcome) {
-        Ok(Outcome::Refused(refusal)) => Err(refusal),
-        Ok(Outcome::Done | Outcome::Queue { .. } | Outcome::Retry) => Ok(()),
-        Err(error) => Err(unavailable(&error)),
+        Ok(CommandOutcome::Refused(refusal)) => Err(refusal),
+        Ok(CommandOutcome::Done | CommandOutcome::Queue { .. } | CommandOutcome::Retry) => Ok(()),
+        Err(error) => Err(refusal_for(&error)),
     }
 }
 
 /// A command that the cluster has not taken in time. Where nobody can say whether it will, the connection ends, as for publishes without an outcome: a channel's
 /// error would say that it was refused.
-pub(super) fn unavailable(error: &ProposeError) -> Refusal {
+pub(super) fn refusal_for(error: &ProposeError) -> Refusal {
     if error.changed_nothing() {
         return Refusal::new(
             506,

@@ -2,11 +2,11 @@
 //!
 //! A commit's messages go out as the publisher's window has room, however many they are.
 
-use crate::sessions::connection::Inbox;
-use crate::sessions::publisher::{Publisher, Staged, Tag};
+use crate::sessions::connection::InboxMessage;
+use crate::sessions::publisher::{PublishTag, Publisher, StagedMessage};
 use std::collections::BTreeMap;
 use warren_model::{Refusal, planted};
-use warren_session::Reply;
+use warren_session::HostReply;
 
 /// The series of commits' tags, whose sequence is the request's id. No channel has this number.
 pub(super) const COMMITS: u16 = 0;
@@ -14,21 +14,21 @@ pub(super) const COMMITS: u16 = 0;
 #[derive(Default)]
 pub(super) struct Transactions {
     /// By channel.
-    uncommitted: BTreeMap<u16, Vec<Staged>>,
+    uncommitted: BTreeMap<u16, Vec<StagedMessage>>,
     /// By the id of their request.
     commits: BTreeMap<u64, Commit>,
 }
 
 struct Commit {
     channel: u16,
-    unsent: std::vec::IntoIter<Staged>,
+    unsent: std::vec::IntoIter<StagedMessage>,
     /// Outcomes to come.
-    open: u64,
-    is_whole: bool,
+    outstanding: u64,
+    all_accepted: bool,
 }
 
 impl Transactions {
-    pub(super) fn stage(&mut self, channel: u16, message: Staged) {
+    pub(super) fn stage(&mut self, channel: u16, message: StagedMessage) {
         self.uncommitted.entry(channel).or_default().push(message);
     }
 
@@ -49,8 +49,8 @@ impl Transactions {
             Commit {
                 channel,
                 unsent,
-                open: 0,
-                is_whole: true,
+                outstanding: 0,
+                all_accepted: true,
             },
         );
     }
@@ -60,46 +60,48 @@ impl Transactions {
         &mut self,
         publisher: &mut Publisher,
         vhost: &str,
-        may: fn(&Publisher) -> bool,
+        may_send: fn(&Publisher) -> bool,
     ) {
         for (&sequence, commit) in &mut self.commits {
-            let tag = Tag {
+            let tag = PublishTag {
                 series: COMMITS,
                 sequence,
             };
-            while may(publisher)
+            while may_send(publisher)
                 && let Some(message) = commit.unsent.next()
             {
-                commit.open += u64::from(publisher.publish_staged(vhost, message, tag));
+                commit.outstanding += u64::from(publisher.publish_staged(vhost, message, tag));
             }
         }
     }
 
-    pub(super) fn outcome(&mut self, id: u64, is_taken: bool) {
+    pub(super) fn record_outcome(&mut self, id: u64, is_accepted: bool) {
         if let Some(commit) = self.commits.get_mut(&id) {
-            commit.open -= 1;
-            commit.is_whole &= is_taken;
+            commit.outstanding -= 1;
+            commit.all_accepted &= is_accepted;
         }
     }
 
     /// Takes the commits that have all their outcomes, as answers for the session.
-    pub(super) fn answers(&mut self) -> impl Iterator<Item = Inbox> {
+    pub(super) fn take_replies(&mut self) -> impl Iterator<Item = InboxMessage> {
         let done = self
             .commits
-            .extract_if(.., |_, c| c.open == 0 && c.unsent.len() == 0);
+            .extract_if(.., |_, c| c.outstanding == 0 && c.unsent.len() == 0);
         done.map(
             |(
                 id,
                 Commit {
-                    channel, is_whole, ..
+                    channel,
+                    all_accepted: is_whole,
+                    ..
                 },
             )| {
                 let reply = if is_whole {
-                    Reply::Done
+                    HostReply::Done
                 } else {
-                    Reply::Refused(Refusal::precondition_failed("partial tx completion"))
+                    HostReply::Refused(Refusal::precondition_failed("partial tx completion"))
                 };
-                Inbox::Reply { channel, id, reply }
+                InboxMessage::Reply { channel, id, reply }
             },
         )
     }

@@ -3,9 +3,9 @@
 //! While the client does not read, deliveries wait here, and nothing else does: a shard's new
 //! leader, an operator and the session's own deadlines wait for the rest of it.
 
-use crate::node::directory::leaders::Reattaching;
-use crate::node::inquiry::Detail;
-use crate::sessions::registry::Live;
+use crate::node::directory::leaders::ReattachGuard;
+use crate::node::inquiry::ConnectionDetail;
+use crate::sessions::registry::ConnectionStatus;
 use crate::sessions::replies::DirectReply;
 use crate::wire::ToSession;
 use std::collections::VecDeque;
@@ -13,34 +13,34 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::{mpsc, oneshot};
 use warren_model::NodeId;
-use warren_session::Reply;
+use warren_session::HostReply;
 
 /// Messages taken a turn.
-const TURN_MAX: usize = 64;
+const BATCH_MAX: usize = 64;
 
 /// A message that reaches a session other than from its client.
 #[derive(Debug)]
-pub(crate) enum Inbox {
-    Owner(ToSession),
+pub(crate) enum InboxMessage {
+    Queue(ToSession),
     Reply {
         channel: u16,
         id: u64,
-        reply: Reply,
+        reply: HostReply,
     },
     DirectReply(Box<DirectReply>),
-    AskAgain(u64),
+    RetryRequest(u64),
     /// The verdict on the client's login.
     LoginChecked(Result<(), String>),
     NodeLost(NodeId),
     MembersChanged,
     /// A shard has a leader that wants to know what consumers hold: dropped when it has been told.
-    Leader(Arc<Reattaching>),
+    LeaderAnnounced(Arc<ReattachGuard>),
     /// An alarm starts, with its reason, or all have ended.
     Alarm(Option<String>),
     /// The connection is to end (320).
     Close(String),
     /// An operator wants to know how it is.
-    Describe(Detail, oneshot::Sender<Live>),
+    Describe(ConnectionDetail, oneshot::Sender<ConnectionStatus>),
     /// The connection is to end if it is this user's.
     UserDeleted(String),
     /// The connection is to end if it uses this virtual host.
@@ -52,91 +52,91 @@ pub(crate) enum Inbox {
 
 /// The handling of a message while the client does not read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Manner {
+enum InboxPolicy {
     /// It waits for the client.
-    Waits,
+    Defer,
     /// It is taken at once, before what waits: its order among that means nothing.
-    Passes,
+    Overtake,
     /// It is taken at once, after all that waits: what that says came before it.
-    TakesAlong,
+    Flush,
 }
 
-impl Inbox {
-    fn manner(&self) -> Manner {
+impl InboxMessage {
+    fn policy(&self) -> InboxPolicy {
         match self {
-            Self::Owner(
+            Self::Queue(
                 ToSession::Deliveries(_)
-                | ToSession::AskLeave { .. }
-                | ToSession::GiveBack { .. }
+                | ToSession::RequestPermits { .. }
+                | ToSession::ReturnPermits { .. }
                 | ToSession::TimedOut { .. }
                 | ToSession::Cancelled { .. },
             )
-            | Self::DirectReply(_) => Manner::Waits,
+            | Self::DirectReply(_) => InboxPolicy::Defer,
             // The client may go on publishing, and may have to before it reads.
-            Self::Owner(ToSession::Published { .. } | ToSession::Activity { .. })
+            Self::Queue(ToSession::Published { .. } | ToSession::Activity { .. })
             | Self::Close(_)
             | Self::Describe(..)
             | Self::UserDeleted(_)
             | Self::VhostDeleted(_)
-            | Self::TableReplaced => Manner::Passes,
-            Self::Owner(ToSession::Answer { .. })
+            | Self::TableReplaced => InboxPolicy::Overtake,
+            Self::Queue(ToSession::Response { .. })
             | Self::Reply { .. }
-            | Self::AskAgain(_)
+            | Self::RetryRequest(_)
             | Self::LoginChecked(_)
             | Self::NodeLost(_)
             | Self::MembersChanged
-            | Self::Leader(_)
-            | Self::Alarm(_) => Manner::TakesAlong,
+            | Self::LeaderAnnounced(_)
+            | Self::Alarm(_) => InboxPolicy::Flush,
         }
     }
 }
 
 /// A session's end of its inbox.
-pub(super) struct Mail {
-    inbox: mpsc::UnboundedReceiver<Inbox>,
-    fresh: Vec<Inbox>,
+pub(super) struct SessionInbox {
+    inbox: mpsc::UnboundedReceiver<InboxMessage>,
+    fresh: Vec<InboxMessage>,
     /// Messages that have come for a client that does not read.
-    waiting: VecDeque<Inbox>,
+    deferred: VecDeque<InboxMessage>,
 }
 
-impl Mail {
-    pub(super) fn new(inbox: mpsc::UnboundedReceiver<Inbox>) -> Self {
+impl SessionInbox {
+    pub(super) fn new(inbox: mpsc::UnboundedReceiver<InboxMessage>) -> Self {
         Self {
             inbox,
             fresh: Vec::new(),
-            waiting: VecDeque::new(),
+            deferred: VecDeque::new(),
         }
     }
 
     /// Takes what is due; false if that is nothing. `reads`: the client takes what it is sent.
     pub(super) fn poll_take(
         &mut self,
-        reads: bool,
-        taken: &mut Vec<Inbox>,
+        is_reading: bool,
+        taken: &mut Vec<InboxMessage>,
         cx: &mut Context<'_>,
     ) -> bool {
-        if reads {
-            if self.waiting.is_empty() {
+        if is_reading {
+            if self.deferred.is_empty() {
                 return matches!(
-                    self.inbox.poll_recv_many(cx, taken, TURN_MAX),
+                    self.inbox.poll_recv_many(cx, taken, BATCH_MAX),
                     Poll::Ready(1..)
                 );
             }
-            let turn = self.waiting.len().min(TURN_MAX);
-            taken.extend(self.waiting.drain(..turn));
-            if self.waiting.is_empty() {
+            let count = self.deferred.len().min(BATCH_MAX);
+            taken.extend(self.deferred.drain(..count));
+            if self.deferred.is_empty() {
                 // A client that read nothing for long must not pin the room for ever.
-                self.waiting = VecDeque::new();
+                self.deferred = VecDeque::new();
             }
             return true;
         }
-        while let Poll::Ready(1..) = self.inbox.poll_recv_many(cx, &mut self.fresh, TURN_MAX) {
+        while let Poll::Ready(1..) = self.inbox.poll_recv_many(cx, &mut self.fresh, BATCH_MAX) {
             for message in self.fresh.drain(..) {
-                match message.manner() {
-                    Manner::Waits => self.waiting.push_back(message),
-                    Manner::Passes => taken.push(message),
-                    Manner::TakesAlong => {
-                        taken.extend(self.waiting.drain(..));
+                match message.policy() {
+                    InboxPolicy::Defer => self.deferred.push_back(message),
+                    InboxPolicy::Overtake => taken.push(message),
+                    InboxPolicy::Flush => {
+                        taken.extend(self.deferred.drain(..));
                         taken.push(message);
                     }
                 }
@@ -149,57 +149,61 @@ impl Mail {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{Answer, Deliveries};
+    use crate::wire::{Deliveries, QueueResponse};
     use std::task::Waker;
 
-    fn delivery(term: u64) -> Inbox {
+    fn delivery(term: u64) -> InboxMessage {
         let deliveries = Deliveries {
             term,
             ..Deliveries::default()
         };
-        Inbox::Owner(ToSession::Deliveries(deliveries))
+        InboxMessage::Queue(ToSession::Deliveries(deliveries))
     }
 
-    fn published() -> Inbox {
-        Inbox::Owner(ToSession::Published {
+    fn published() -> InboxMessage {
+        InboxMessage::Queue(ToSession::Published {
             shard: None,
             number: 1,
             refused: Vec::new(),
         })
     }
 
-    fn answer() -> Inbox {
-        let answer = Answer::Done;
-        Inbox::Owner(ToSession::Answer { id: 1, answer })
+    fn queue_response() -> InboxMessage {
+        let response = QueueResponse::Done;
+        InboxMessage::Queue(ToSession::Response { id: 1, response })
     }
 
     #[test]
-    fn only_deliveries_wait_for_a_client_that_does_not_read() {
+    fn only_deliveries_are_deferred_while_client_is_not_reading() {
         let (sender, inbox) = mpsc::unbounded_channel();
-        let (mut mail, mut cx) = (Mail::new(inbox), Context::from_waker(Waker::noop()));
-        let mut take = |reads, messages: Vec<Inbox>| {
+        let (mut session_inbox, mut cx) =
+            (SessionInbox::new(inbox), Context::from_waker(Waker::noop()));
+        let mut take = |is_reading, messages: Vec<InboxMessage>| {
             for message in messages {
                 sender.send(message).unwrap();
             }
             let mut taken = Vec::new();
-            let some = mail.poll_take(reads, &mut taken, &mut cx);
+            let some = session_inbox.poll_take(is_reading, &mut taken, &mut cx);
             assert_eq!(some, !taken.is_empty());
-            let name = |message: &Inbox| {
-                if let Inbox::Owner(ToSession::Deliveries(deliveries)) = message {
+            let name = |message: &InboxMessage| {
+                if let InboxMessage::Queue(ToSession::Deliveries(deliveries)) = message {
                     deliveries.term.to_string()
-                } else if let Inbox::Owner(ToSession::Published { .. }) = message {
+                } else if let InboxMessage::Queue(ToSession::Published { .. }) = message {
                     "published".into()
                 } else {
-                    format!("{:?}", message.manner())
+                    format!("{:?}", message.policy())
                 }
             };
             taken.iter().map(name).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(take(true, vec![delivery(1), answer()]), "1 TakesAlong");
+        assert_eq!(
+            take(true, vec![delivery(1), queue_response()]),
+            "1 TakesAlong"
+        );
         assert_eq!(take(false, vec![delivery(2), delivery(3)]), "");
         assert_eq!(take(false, vec![published()]), "published");
         // The answer's content came after the deliveries, and may depend on them.
-        let crossing = vec![delivery(4), answer(), delivery(5)];
+        let crossing = vec![delivery(4), queue_response(), delivery(5)];
         assert_eq!(take(false, crossing), "2 3 4 TakesAlong");
         assert_eq!(take(true, vec![delivery(6)]), "5");
         assert_eq!(take(true, vec![]), "6");

@@ -15,20 +15,20 @@ pub(super) struct Output {
     /// Bytes at its front that the stream has taken.
     written: usize,
     /// The stream may still keep some of what it has taken.
-    kept: bool,
+    needs_flush: bool,
     /// Bytes that the stream has taken since there was nothing to write.
-    taken: usize,
+    accepted: usize,
     /// Bytes of deliveries that have come since then.
     delivered: usize,
 }
 
 /// The result of one poll of the stream.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Wrote {
+pub(super) struct WriteProgress {
     pub(super) bytes: u64,
     pub(super) writes: u64,
     /// It has taken the last that there was.
-    pub(super) all: bool,
+    pub(super) drained: bool,
 }
 
 impl Output {
@@ -39,12 +39,12 @@ impl Output {
 
     /// Of them, those that the client's own requests have led to, or a few more: deliveries are
     /// bounded by what their queues' owners may send.
-    pub(super) fn asked_for(&self, out: &[u8]) -> usize {
-        self.pending(out) - self.delivered.saturating_sub(self.taken)
+    pub(super) fn pending_responses(&self, out: &[u8]) -> usize {
+        self.pending(out) - self.delivered.saturating_sub(self.accepted)
     }
 
     /// So many bytes of deliveries were appended.
-    pub(super) fn delivered(&mut self, bytes: usize) {
+    pub(super) fn record_deliveries(&mut self, bytes: usize) {
         self.delivered += bytes;
     }
 
@@ -54,18 +54,18 @@ impl Output {
         stream: &mut S,
         out: &mut Vec<u8>,
         cx: &mut Context<'_>,
-    ) -> io::Result<Wrote> {
-        let mut wrote = Wrote::default();
+    ) -> io::Result<WriteProgress> {
+        let mut wrote = WriteProgress::default();
         while self.written < out.len() {
             match Pin::new(&mut *stream).poll_write(cx, &out[self.written..]) {
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(n)) => {
                     self.written += n;
-                    self.taken += n;
-                    self.kept = true;
+                    self.accepted += n;
+                    self.needs_flush = true;
                     wrote.bytes += n as u64;
                     wrote.writes += 1;
-                    wrote.all = self.written == out.len();
+                    wrote.drained = self.written == out.len();
                 }
                 Poll::Ready(Err(error)) => return Err(error),
                 Poll::Pending => break,
@@ -73,14 +73,14 @@ impl Output {
         }
         if self.written == out.len() {
             out.clear();
-            (self.written, self.taken, self.delivered) = (0, 0, 0);
+            (self.written, self.accepted, self.delivered) = (0, 0, 0);
             // A burst must not pin its peak for ever.
             if out.capacity() > 4 * WRITE_HIGH {
                 out.shrink_to(WRITE_HIGH);
             }
-            if self.kept {
+            if self.needs_flush {
                 match Pin::new(stream).poll_flush(cx) {
-                    Poll::Ready(Ok(())) => self.kept = false,
+                    Poll::Ready(Ok(())) => self.needs_flush = false,
                     Poll::Ready(Err(error)) => return Err(error),
                     Poll::Pending => {}
                 }
@@ -101,19 +101,19 @@ mod tests {
     /// Takes all that it is given, and passes it on when it is flushed and there is room, as TLS
     /// does behind a full socket.
     #[derive(Default)]
-    struct Keeps {
-        kept: Vec<u8>,
-        passed_on: Vec<u8>,
+    struct BufferingStream {
+        buffered: Vec<u8>,
+        forwarded: Vec<u8>,
         is_full: bool,
     }
 
-    impl AsyncWrite for Keeps {
+    impl AsyncWrite for BufferingStream {
         fn poll_write(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
             bytes: &[u8],
         ) -> Poll<io::Result<usize>> {
-            self.kept.extend_from_slice(bytes);
+            self.buffered.extend_from_slice(bytes);
             Poll::Ready(Ok(bytes.len()))
         }
 
@@ -121,8 +121,8 @@ mod tests {
             if self.is_full {
                 return Poll::Pending;
             }
-            let kept = std::mem::take(&mut self.kept);
-            self.passed_on.extend(kept);
+            let buffered = std::mem::take(&mut self.buffered);
+            self.forwarded.extend(buffered);
             Poll::Ready(Ok(()))
         }
 
@@ -132,32 +132,41 @@ mod tests {
     }
 
     #[test]
-    fn what_a_stream_keeps_is_passed_on_when_there_is_room() {
+    fn buffered_output_is_flushed_when_socket_drains() {
         let mut cx = Context::from_waker(Waker::noop());
         let (mut output, mut out) = (Output::default(), b"the last of a burst".to_vec());
-        let mut stream = Keeps {
+        let mut stream = BufferingStream {
             is_full: true,
-            ..Keeps::default()
+            ..BufferingStream::default()
         };
         let wrote = output.poll_write(&mut stream, &mut out, &mut cx).unwrap();
-        assert!(wrote.all && out.is_empty() && stream.passed_on.is_empty());
+        assert!(wrote.drained && out.is_empty() && stream.forwarded.is_empty());
         // The socket has room again, which wakes the connection; there is nothing more to write.
         stream.is_full = false;
         let wrote = output.poll_write(&mut stream, &mut out, &mut cx).unwrap();
-        assert_eq!(wrote, Wrote::default());
-        assert_eq!(stream.passed_on, b"the last of a burst");
+        assert_eq!(wrote, WriteProgress::default());
+        assert_eq!(stream.forwarded, b"the last of a burst");
     }
 
     #[test]
-    fn deliveries_do_not_count_as_asked_for() {
+    fn deliveries_do_not_count_as_pending_responses() {
         let mut output = Output::default();
         let out = vec![0; 1000];
-        output.delivered(900);
-        assert_eq!((output.pending(&out), output.asked_for(&out)), (1000, 100));
+        output.record_deliveries(900);
+        assert_eq!(
+            (output.pending(&out), output.pending_responses(&out)),
+            (1000, 100)
+        );
         // The written bytes may have been deliveries.
-        (output.written, output.taken) = (300, 300);
-        assert_eq!((output.pending(&out), output.asked_for(&out)), (700, 100));
-        (output.written, output.taken) = (950, 950);
-        assert_eq!((output.pending(&out), output.asked_for(&out)), (50, 50));
+        (output.written, output.accepted) = (300, 300);
+        assert_eq!(
+            (output.pending(&out), output.pending_responses(&out)),
+            (700, 100)
+        );
+        (output.written, output.accepted) = (950, 950);
+        assert_eq!(
+            (output.pending(&out), output.pending_responses(&out)),
+            (50, 50)
+        );
     }
 }

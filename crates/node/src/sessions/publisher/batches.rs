@@ -4,71 +4,77 @@
 //! outcome is known, and goes again to each next leader, which knows by its number whether the log
 //! has it already.
 
-use super::{BATCH_BYTES, Publisher, Tag, Target};
-use crate::node::directory::owners::Address;
-use crate::wire::{Batch, Item, Settled, Settlements, ShardBatch, ToOwner};
+use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
+use crate::node::directory::owners::WorkerAddress;
+use crate::wire::{
+    PublishBatch, PublishItem, SettlementBatch, SettlementItem, ShardBatch, ToQueueLeader,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, QueueId, ShardId, planted};
 
 /// A batch that a leader may have got is waited for so long.
-const OUTCOME_DEADLINE: Duration = Duration::from_secs(15);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A batch that was sent to a leader of this shard has had no outcome in time.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
     "shard {} has had no leader that could be reached for {} s: whether the last publishes count is unknown",
     (.0).0,
-    OUTCOME_DEADLINE.as_secs()
+    OUTCOME_TIMEOUT.as_secs()
 )]
-pub(crate) struct Undecided(ShardId);
+pub(crate) struct OutcomeUnknown(ShardId);
 
 /// The items of a batch whose outcome is awaited, in order. Each lies beside its tag's fields,
 /// which takes a third less than beside a [`Tag`].
 #[derive(Default)]
-pub(super) struct Tagged(Vec<(u32, u16, u64)>);
+pub(super) struct TaggedItems(Vec<(u32, u16, u64)>);
 
-impl Tagged {
+impl TaggedItems {
     #[inline]
-    pub(super) fn push(&mut self, item: u32, tag: Tag) {
+    pub(super) fn push(&mut self, item: u32, tag: PublishTag) {
         self.0.push((item, tag.series, tag.sequence));
     }
 
-    fn outcomes(self, is_taken: impl Fn(u32) -> bool) -> impl Iterator<Item = (Tag, bool)> {
-        let outcome = move |(item, series, sequence)| (Tag { series, sequence }, is_taken(item));
+    fn outcomes(
+        self,
+        is_accepted: impl Fn(u32) -> bool,
+    ) -> impl Iterator<Item = (PublishTag, bool)> {
+        let outcome =
+            move |(item, series, sequence)| (PublishTag { series, sequence }, is_accepted(item));
         self.0.into_iter().map(outcome)
     }
 
-    fn all_refused(self) -> impl Iterator<Item = (Tag, bool)> {
+    fn all_refused(self) -> impl Iterator<Item = (PublishTag, bool)> {
         self.outcomes(|_| false)
     }
 }
 
 /// The next batch for one lane or shard.
-pub(super) struct Outgoing {
-    pub(super) target: Target,
+pub(super) struct OutgoingBatch {
+    pub(super) target: BatchTarget,
     pub(super) block: Vec<u8>,
-    pub(super) items: Vec<Item>,
-    pub(super) tagged: Tagged,
-    pub(super) settled: Vec<Settled>,
+    pub(super) items: Vec<PublishItem>,
+    pub(super) tagged: TaggedItems,
+    pub(super) settled: Vec<SettlementItem>,
     pub(super) receipts: Vec<u64>,
 }
 
-impl Outgoing {
-    pub(super) fn new(target: Target) -> Self {
+impl OutgoingBatch {
+    pub(super) fn new(target: BatchTarget) -> Self {
         Self {
             target,
             block: Vec::new(),
             items: Vec::new(),
-            tagged: Tagged::default(),
+            tagged: TaggedItems::default(),
             settled: Vec::new(),
             receipts: Vec::new(),
         }
     }
 
     /// Takes the publishes, and makes room for as many: the next batch will be about as large.
-    fn take_publishes(&mut self) -> (Vec<u8>, Vec<Item>, Tagged) {
+    fn take_publishes(&mut self) -> (Vec<u8>, Vec<PublishItem>, TaggedItems) {
         let block = std::mem::take(&mut self.block);
         let items = std::mem::take(&mut self.items);
         self.block.reserve(block.len().min(BATCH_BYTES));
@@ -78,16 +84,16 @@ impl Outgoing {
 }
 
 /// A batch for a lane without an outcome yet.
-pub(super) struct InFlight {
+pub(super) struct WorkerInFlight {
     node: NodeId,
     bytes: usize,
-    tagged: Tagged,
+    tagged: TaggedItems,
 }
 
 /// A batch for a shard without an outcome yet.
 struct ShardInFlight {
     batch: ShardBatch,
-    tagged: Tagged,
+    tagged: TaggedItems,
     receipts: Vec<u64>,
     since: Instant,
     /// It was sent to a leader, so nobody but the log knows whether it counts.
@@ -96,7 +102,7 @@ struct ShardInFlight {
 
 /// Batches of one shard, numbered without gaps.
 #[derive(Default)]
-pub(super) struct ToShard {
+pub(super) struct ShardBatches {
     last: u64,
     in_flight: BTreeMap<u64, ShardInFlight>,
 }
@@ -111,12 +117,12 @@ impl Publisher {
 
     pub(super) fn flush_one(&mut self, index: usize) {
         match self.outgoing[index].target {
-            Target::Lane(address) => self.flush_to_lane(index, address),
-            Target::Shard(shard) => self.flush_to_shard(index, shard),
+            BatchTarget::Worker(address) => self.flush_to_worker(index, address),
+            BatchTarget::Shard(shard) => self.flush_to_shard(index, shard),
         }
     }
 
-    fn flush_to_lane(&mut self, index: usize, address: Address) {
+    fn flush_to_worker(&mut self, index: usize, address: WorkerAddress) {
         let out = &mut self.outgoing[index];
         if !out.items.is_empty() {
             let (block, items, tagged) = out.take_publishes();
@@ -126,14 +132,14 @@ impl Publisher {
             self.in_flight_bytes += bytes;
             self.in_flight.insert(
                 number,
-                InFlight {
+                WorkerInFlight {
                     node: address.node,
                     bytes,
                     tagged,
                 },
             );
-            self.known_to.insert(address);
-            let batch = Batch {
+            self.contacted_workers.insert(address);
+            let batch = PublishBatch {
                 session: self.id,
                 number,
                 items,
@@ -141,7 +147,7 @@ impl Publisher {
             };
             if self
                 .node
-                .send_to_lane(address, ToOwner::Publish(batch))
+                .send_to_worker(address, ToQueueLeader::Publish(batch))
                 .is_err()
             {
                 self.batch_failed(number);
@@ -151,9 +157,9 @@ impl Publisher {
         if !out.settled.is_empty() {
             let items = std::mem::take(&mut out.settled);
             // If the owner is lost, so is what was held there: it is delivered again.
-            let _ = self.node.send_to_lane(
+            let _ = self.node.send_to_worker(
                 address,
-                ToOwner::Settle(Settlements {
+                ToQueueLeader::Settle(SettlementBatch {
                     session: self.id,
                     items,
                 }),
@@ -194,7 +200,7 @@ impl Publisher {
 
     /// Sends a batch to the shard's leader, if there is one; else it waits for the next.
     fn send_batch(&mut self, shard: ShardId, number: u64) {
-        let Some(address) = self.node.address_of_shard(shard) else {
+        let Some(address) = self.node.worker_for_shard(shard) else {
             return;
         };
         let Some(in_flight) = self
@@ -204,13 +210,13 @@ impl Publisher {
         else {
             return;
         };
-        self.known_to.insert(address);
+        self.contacted_workers.insert(address);
         let mut batch = in_flight.batch.clone();
         if planted!(SettlesNotSentAgain) && in_flight.sent {
             batch.settled.clear();
         }
-        let message = ToOwner::Shard(batch);
-        in_flight.sent |= self.node.send_to_lane(address, message).is_ok();
+        let message = ToQueueLeader::Shard(batch);
+        in_flight.sent |= self.node.send_to_worker(address, message).is_ok();
     }
 
     /// A shard has a leader, a new one or over a new link, which may lack the batches without an
@@ -227,7 +233,8 @@ impl Publisher {
         self.flush();
         // The shard's log counts this session's batches until its leader hears of the end.
         if self.to_shards.contains_key(&shard) {
-            self.known_to.extend(self.node.address_of_shard(shard));
+            self.contacted_workers
+                .extend(self.node.worker_for_shard(shard));
         }
         let numbers: Vec<u64> = self
             .to_shards
@@ -235,7 +242,7 @@ impl Publisher {
             .map_or_else(Vec::new, |to| to.in_flight.keys().copied().collect());
         for number in numbers {
             if planted!(BatchesNotSentAgain) {
-                self.published(Some(shard), number, &[]);
+                self.handle_outcome(Some(shard), number, &[]);
                 continue;
             }
             self.send_batch(shard, number);
@@ -245,22 +252,21 @@ impl Publisher {
 
     /// Refuses the batches that have waited too long for a leader. If a leader may have taken one,
     /// nobody can say what became of it, and the session has to end.
-    pub(crate) fn give_up(&mut self) -> Result<(), Undecided> {
+    pub(crate) fn expire_batches(&mut self) -> Result<(), OutcomeUnknown> {
         if self.to_shards.values().all(|to| to.in_flight.is_empty()) {
             return Ok(());
         }
-        let (now, patience) = (Instant::now(), self.node.settings().unroutable_wait);
+        let (now, leader_wait) = (Instant::now(), self.node.settings().unroutable_wait);
         for (shard, to) in &mut self.to_shards {
             let Some(first) = to.in_flight.values().next() else {
                 continue;
             };
-            if first.sent && now >= first.since + OUTCOME_DEADLINE {
-                return Err(Undecided(*shard));
+            if first.sent && now >= first.since + OUTCOME_TIMEOUT {
+                return Err(OutcomeUnknown(*shard));
             }
-            let unsent = to
-                .in_flight
-                .iter()
-                .find(|(_, b)| (!b.sent || planted!(RefusedButSent)) && now >= b.since + patience);
+            let unsent = to.in_flight.iter().find(|(_, b)| {
+                (!b.sent || planted!(RefusedButSent)) && now >= b.since + leader_wait
+            });
             let Some((&from, _)) = unsent else { continue };
             // None behind it was sent either: a leader would have been there for all.
             let refused = to.in_flight.split_off(&from);
@@ -275,9 +281,9 @@ impl Publisher {
         Ok(())
     }
 
-    /// The moment at which [`Self::give_up`] is due.
+    /// The moment at which [`Self::expire_batches`] is due.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let patience = self.node.settings().unroutable_wait;
+        let leader_wait = self.node.settings().unroutable_wait;
         let first = self
             .to_shards
             .values()
@@ -286,17 +292,17 @@ impl Publisher {
                     .values()
                     .find(|b| !b.sent || planted!(RefusedButSent))
             })
-            .map(|b| b.since + patience);
+            .map(|b| b.since + leader_wait);
         let oldest = self
             .to_shards
             .values()
             .filter_map(|to| to.in_flight.values().next())
-            .map(|b| b.since + OUTCOME_DEADLINE);
+            .map(|b| b.since + OUTCOME_TIMEOUT);
         first.chain(oldest).min()
     }
 
     /// A batch's outcome: its items are taken but for those in `refused`, which ascend.
-    pub(crate) fn published(&mut self, shard: Option<ShardId>, number: u64, refused: &[u32]) {
+    pub(crate) fn handle_outcome(&mut self, shard: Option<ShardId>, number: u64, refused: &[u32]) {
         let (bytes, tagged) = match shard {
             None => match self.in_flight.remove(&number) {
                 Some(batch) => (batch.bytes, batch.tagged),
@@ -313,8 +319,8 @@ impl Publisher {
             }
         };
         self.in_flight_bytes -= bytes;
-        let is_taken = |item| refused.binary_search(&item).is_err();
-        self.outcomes.extend(tagged.outcomes(is_taken));
+        let is_accepted = |item| refused.binary_search(&item).is_err();
+        self.outcomes.extend(tagged.outcomes(is_accepted));
     }
 
     /// The link to a node broke: its lanes will not answer their batches.
@@ -334,8 +340,8 @@ impl Publisher {
 
     /// The number of the last batch without an outcome that has a message for a replicated queue.
     pub(crate) fn last_batch_for(&self, shard: ShardId, queue: QueueId) -> Option<u64> {
-        let mut under_way = self.to_shards.get(&shard)?.in_flight.iter().rev();
-        let last = under_way.find(|(_, sent)| sent.batch.items.iter().any(|i| i.queue == queue));
+        let mut in_flight = self.to_shards.get(&shard)?.in_flight.iter().rev();
+        let last = in_flight.find(|(_, sent)| sent.batch.items.iter().any(|i| i.queue == queue));
         last.map(|(number, _)| *number)
     }
 

@@ -8,14 +8,14 @@ use warren_model::Refusal;
 use warren_protocol::{Table, Value};
 
 /// Keys as they are written.
-pub(super) type Copies = SmallVec<[u8; 128]>;
+pub(super) type CcKeys = SmallVec<[u8; 128]>;
 
 /// The keys in a message's headers. A list item that is not text is passed over, as in RabbitMQ.
 ///
 /// # Errors
 /// If one of the two headers is no list (406).
-pub(super) fn of(headers: Table<'_>) -> Result<Copies, Refusal> {
-    let mut copies = Copies::new();
+pub(super) fn from_headers(headers: Table<'_>) -> Result<CcKeys, Refusal> {
+    let mut packed = CcKeys::new();
     for name in ["CC", "BCC"] {
         let Some(value) = headers.get(name) else {
             continue;
@@ -31,20 +31,20 @@ pub(super) fn of(headers: Table<'_>) -> Result<Copies, Refusal> {
             if let Value::LongStr(key) = entry
                 && let Ok(length) = u8::try_from(key.len())
             {
-                copies.push(length);
-                copies.extend_from_slice(key);
+                packed.push(length);
+                packed.extend_from_slice(key);
             }
         }
     }
-    Ok(copies)
+    Ok(packed)
 }
 
 /// The keys one by one.
-pub(super) fn keys(mut copies: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn keys(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        let (length, rest) = copies.split_first()?;
+        let (length, rest) = packed.split_first()?;
         let (key, rest) = rest.split_at_checked(usize::from(*length))?;
-        copies = rest;
+        packed = rest;
         Some(key)
     })
 }
@@ -55,7 +55,7 @@ mod tests {
     use warren_protocol::{OwnedTable, OwnedValue};
 
     #[test]
-    fn keys_are_the_texts_of_both_lists() {
+    fn keys_are_strings_from_cc_and_bcc() {
         let text = |text: &str| OwnedValue::LongStr(text.as_bytes().to_vec());
         let mut headers = OwnedTable::new();
         headers
@@ -68,16 +68,16 @@ mod tests {
                 OwnedValue::Array(vec![text(&"x".repeat(256)), text("b.c")]),
             );
         let bytes = headers.to_bytes();
-        let copies = of(Table::parse(&bytes).unwrap()).unwrap();
-        assert_eq!(keys(&copies).collect::<Vec<_>>(), [&b"a"[..], b"", b"b.c"]);
+        let packed = from_headers(Table::parse(&bytes).unwrap()).unwrap();
+        assert_eq!(keys(&packed).collect::<Vec<_>>(), [&b"a"[..], b"", b"b.c"]);
         assert_eq!(keys(&[]).count(), 0);
     }
 
     #[test]
-    fn what_is_no_list_is_refused() {
+    fn non_array_header_is_refused() {
         let mut headers = OwnedTable::new();
         headers.put("BCC", OwnedValue::LongStr(b"a".to_vec()));
-        let refusal = of(Table::parse(&headers.to_bytes()).unwrap()).unwrap_err();
+        let refusal = from_headers(Table::parse(&headers.to_bytes()).unwrap()).unwrap_err();
         let text = r#"invalid message: {unacceptable_type_in_header,"BCC",longstr}"#;
         assert_eq!((refusal.code, &*refusal.text), (406, text));
     }

@@ -21,22 +21,22 @@ mod standalone;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use routing::Author;
-pub(crate) use staged::Staged;
+pub(crate) use routing::PublishingUser;
+pub(crate) use staged::StagedMessage;
 
 use crate::node::Node;
-use crate::node::counters::traffic::Passing;
-use crate::node::directory::owners::Address;
-use crate::wire::{Item, Settled, ToOwner};
-use batches::{InFlight, Outgoing, ToShard};
+use crate::node::counters::traffic::SessionTraffic;
+use crate::node::directory::owners::WorkerAddress;
+use crate::wire::{PublishItem, SettlementItem, ToQueueLeader};
+use batches::{OutgoingBatch, ShardBatches, WorkerInFlight};
 use routes::{Hop, RouteCache};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::vec::Drain;
-use warren_model::head::{Flags, Head};
+use warren_model::head::{RecordFlags, RecordMetadata};
 use warren_model::message::append_head;
-use warren_model::{Level, SessionId, ShardId};
+use warren_model::{FeatureLevel, SessionId, ShardId};
 use warren_protocol::delivery_mode;
 use warren_routing::Route;
 
@@ -47,7 +47,7 @@ const IN_FLIGHT_MAX: usize = 1024 * 1024;
 
 /// A message as its publisher gives it.
 #[derive(Clone, Copy, Debug)]
-pub struct Draft<'a> {
+pub struct OutgoingMessage<'a> {
     /// The exchange's name, 255 bytes at most; empty for the default exchange.
     pub exchange: &'a [u8],
     /// The routing key, 255 bytes at most.
@@ -60,7 +60,7 @@ pub struct Draft<'a> {
 
 /// The caller's name for a publish, which comes back with its outcomes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Tag {
+pub(crate) struct PublishTag {
     /// One of several series that the caller numbers apart, such as AMQP's channels.
     pub(crate) series: u16,
     pub(crate) sequence: u64,
@@ -68,9 +68,9 @@ pub(crate) struct Tag {
 
 /// The receiver of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Target {
+pub(crate) enum BatchTarget {
     /// A lane, for queues that are not replicated.
-    Lane(Address),
+    Worker(WorkerAddress),
     /// The node that leads the shard at the time.
     Shard(ShardId),
 }
@@ -83,18 +83,18 @@ pub(crate) struct Publisher {
     node: Arc<Node>,
     id: SessionId,
     cache: RouteCache,
-    passing: Passing,
+    traffic: SessionTraffic,
     route: Route,
     /// One for each target that was ever used: hops refer to them by index.
-    outgoing: Vec<Outgoing>,
-    in_flight: BTreeMap<u64, InFlight>,
-    to_shards: BTreeMap<ShardId, ToShard>,
+    outgoing: Vec<OutgoingBatch>,
+    in_flight: BTreeMap<u64, WorkerInFlight>,
+    to_shards: BTreeMap<ShardId, ShardBatches>,
     in_flight_bytes: usize,
     last_batch: u64,
-    outcomes: Vec<(Tag, bool)>,
+    outcomes: Vec<(PublishTag, bool)>,
     receipts: Vec<(u64, bool)>,
     /// Lanes that know of this session.
-    known_to: BTreeSet<Address>,
+    contacted_workers: BTreeSet<WorkerAddress>,
 }
 
 impl Publisher {
@@ -104,7 +104,7 @@ impl Publisher {
             node,
             id,
             cache: RouteCache::default(),
-            passing: Passing::default(),
+            traffic: SessionTraffic::default(),
             route: Route::default(),
             outgoing: Vec::new(),
             in_flight: BTreeMap::new(),
@@ -113,7 +113,7 @@ impl Publisher {
             last_batch: 0,
             outcomes: Vec::new(),
             receipts: Vec::new(),
-            known_to: BTreeSet::new(),
+            contacted_workers: BTreeSet::new(),
         }
     }
 
@@ -123,20 +123,25 @@ impl Publisher {
     }
 
     /// The outcomes since the last call, one for each publish and queue: true if it was taken.
-    pub(crate) fn outcomes(&mut self) -> Drain<'_, (Tag, bool)> {
+    pub(crate) fn outcomes(&mut self) -> Drain<'_, (PublishTag, bool)> {
         self.outcomes.drain(..)
     }
 
     /// Adds a settlement to the next batch.
     #[inline]
-    pub(crate) fn settle(&mut self, target: Target, settled: Settled) {
-        let index = self.outgoing(target);
+    pub(crate) fn settle(&mut self, target: BatchTarget, settled: SettlementItem) {
+        let index = self.outgoing_index(target);
         self.outgoing[index].settled.push(settled);
     }
 
     /// Sends a settlement at once; `receipt` comes back through [`Self::receipts`].
-    pub(crate) fn settle_with_receipt(&mut self, shard: ShardId, settled: Settled, receipt: u64) {
-        let index = self.outgoing(Target::Shard(shard));
+    pub(crate) fn settle_with_receipt(
+        &mut self,
+        shard: ShardId,
+        settled: SettlementItem,
+        receipt: u64,
+    ) {
+        let index = self.outgoing_index(BatchTarget::Shard(shard));
         self.outgoing[index].settled.push(settled);
         self.outgoing[index].receipts.push(receipt);
         self.flush_one(index);
@@ -149,51 +154,58 @@ impl Publisher {
     }
 
     /// Notes a lane that hears of the session by other means than a batch.
-    pub(crate) fn make_known_to(&mut self, address: Address) {
-        self.known_to.insert(address);
+    pub(crate) fn add_contacted_worker(&mut self, address: WorkerAddress) {
+        self.contacted_workers.insert(address);
     }
 
     /// The lanes that know of the session.
-    pub(crate) fn known_to(&self) -> &BTreeSet<Address> {
-        &self.known_to
+    pub(crate) fn contacted_workers(&self) -> &BTreeSet<WorkerAddress> {
+        &self.contacted_workers
     }
 
     /// Tells the lanes that the session is over.
-    pub(crate) fn leave(&self) {
-        for &address in &self.known_to {
+    pub(crate) fn notify_session_end(&self) {
+        for &address in &self.contacted_workers {
             // A lane that is out of reach has let go of the session with its link.
             let _ = self
                 .node
-                .send_to_lane(address, ToOwner::SessionGone(self.id));
+                .send_to_worker(address, ToQueueLeader::SessionGone(self.id));
         }
     }
 
     /// Puts a message into the batches of its queues' owners. Returns how many outcomes will come.
     #[inline]
-    fn enqueue(&mut self, draft: &Draft<'_>, flags: Flags, hops: &[Hop], tag: Option<Tag>) -> u32 {
-        let persistent = delivery_mode(draft.properties) == Some(2);
-        let long_head = self.if_long(Head::of_properties(draft.properties, flags));
+    fn enqueue(
+        &mut self,
+        message: &OutgoingMessage<'_>,
+        flags: RecordFlags,
+        hops: &[Hop],
+        tag: Option<PublishTag>,
+    ) -> u32 {
+        let persistent = delivery_mode(message.properties) == Some(2);
+        let long_head =
+            self.long_head_if_supported(RecordMetadata::from_properties(message.properties, flags));
         self.enqueue_with(hops, tag, |block| {
             let start = block.len();
             append_head(
                 block,
-                draft.exchange,
-                draft.routing_key,
-                draft.properties,
-                draft.body.len(),
+                message.exchange,
+                message.routing_key,
+                message.properties,
+                message.body.len(),
                 persistent,
             );
             flags.set_in(&mut block[start..]);
             if let Some(head) = long_head {
                 head.write(block, start);
             }
-            block.extend_from_slice(draft.body);
+            block.extend_from_slice(message.body);
         })
     }
 
     /// The same for a whole record.
-    fn enqueue_record(&mut self, record: &[u8], hop: Hop, tag: Tag) {
-        let long_head = self.if_long(Head::of(record));
+    fn enqueue_record(&mut self, record: &[u8], hop: Hop, tag: PublishTag) {
+        let long_head = self.long_head_if_supported(RecordMetadata::of(record));
         self.enqueue_with(&[hop], Some(tag), |block| {
             let start = block.len();
             block.extend_from_slice(record);
@@ -208,7 +220,7 @@ impl Publisher {
     fn enqueue_with(
         &mut self,
         hops: &[Hop],
-        tag: Option<Tag>,
+        tag: Option<PublishTag>,
         write: impl Fn(&mut Vec<u8>),
     ) -> u32 {
         // The record's offset and length in each batch that has it already.
@@ -219,8 +231,8 @@ impl Publisher {
                 continue;
             };
             let out = &mut self.outgoing[usize::from(index)];
-            let known = written.iter().find(|(i, _)| *i == index).map(|(_, at)| *at);
-            let (offset, len) = known.unwrap_or_else(|| {
+            let existing = written.iter().find(|(i, _)| *i == index).map(|(_, at)| *at);
+            let (offset, len) = existing.unwrap_or_else(|| {
                 let offset = out.block.len();
                 write(&mut out.block);
                 let at = (offset as u32, (out.block.len() - offset) as u32);
@@ -233,7 +245,7 @@ impl Publisher {
                 out.tagged.push(out.items.len() as u32, tag);
             }
             let queue = hop.queue;
-            out.items.push(Item { queue, offset, len });
+            out.items.push(PublishItem { queue, offset, len });
         }
         for hop in hops {
             if let Some(index) = hop.outgoing
@@ -246,16 +258,17 @@ impl Publisher {
     }
 
     #[inline]
-    fn if_long(&self, head: Head) -> Option<Head> {
-        (head.is_long() && self.node.metadata().table().level() >= Level::LONG_HEADS)
+    fn long_head_if_supported(&self, head: RecordMetadata) -> Option<RecordMetadata> {
+        (head.needs_extension()
+            && self.node.metadata().table().level() >= FeatureLevel::HEADER_EXTENSIONS)
             .then_some(head)
     }
 
     /// The index of a target's next batch.
-    fn outgoing(&mut self, target: Target) -> usize {
-        let known = self.outgoing.iter().position(|o| o.target == target);
-        known.unwrap_or_else(|| {
-            self.outgoing.push(Outgoing::new(target));
+    fn outgoing_index(&mut self, target: BatchTarget) -> usize {
+        let existing = self.outgoing.iter().position(|o| o.target == target);
+        existing.unwrap_or_else(|| {
+            self.outgoing.push(OutgoingBatch::new(target));
             self.outgoing.len() - 1
         })
     }

@@ -15,15 +15,15 @@ const ROUTES_MAX: usize = 16 * 1024;
 /// Nor are more queues than this, over all routes: a megabyte.
 const HOPS_MAX: usize = 64 * 1024;
 /// Routes with more bytes of further keys are not remembered.
-const COPIES_MAX: usize = 512;
+const CC_KEYS_BYTES_MAX: usize = 512;
 
 /// The inputs that decide where a publish goes, unless its route depends on more of the message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Sought<'a> {
+pub(super) struct RouteKey<'a> {
     pub(super) exchange: &'a [u8],
     pub(super) key: &'a [u8],
     /// Further routing keys, each behind its length in one byte.
-    pub(super) copies: &'a [u8],
+    pub(super) cc_keys: &'a [u8],
 }
 
 /// One queue of a route.
@@ -37,49 +37,49 @@ pub(super) struct Hop {
 }
 
 #[derive(Debug)]
-struct Remembered {
+struct CacheEntry {
     exchange: Box<[u8]>,
     key: Box<[u8]>,
-    copies: Box<[u8]>,
+    cc_keys: Box<[u8]>,
     hops: SmallVec<[Hop; 1]>,
     denied: u32,
-    number: u32,
+    exchange_index: u32,
 }
 
 /// Where a publish goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Known<'a> {
+pub(super) struct CachedRoute<'a> {
     pub(super) hops: &'a [Hop],
     /// Queues that are left out because the publisher may not write to them.
     pub(super) denied: u32,
     /// The number that the exchange is counted by.
-    pub(super) number: u32,
+    pub(super) exchange_index: u32,
 }
 
-impl Remembered {
+impl CacheEntry {
     /// Empty parts are kept from `memcmp`: with AVX-512 it loads from their dangling pointers under
     /// a mask, which is so slow that it takes a fifth of a node's time.
     #[inline]
-    fn is(&self, sought: Sought<'_>) -> bool {
+    fn matches(&self, route_key: RouteKey<'_>) -> bool {
         let same = |a: &[u8], b: &[u8]| a.len() == b.len() && (a.is_empty() || a == b);
-        same(&self.key, sought.key)
-            && same(&self.exchange, sought.exchange)
-            && same(&self.copies, sought.copies)
+        same(&self.key, route_key.key)
+            && same(&self.exchange, route_key.exchange)
+            && same(&self.cc_keys, route_key.cc_keys)
     }
 
-    fn sought(&self) -> Sought<'_> {
-        Sought {
+    fn route_key(&self) -> RouteKey<'_> {
+        RouteKey {
             exchange: &self.exchange,
             key: &self.key,
-            copies: &self.copies,
+            cc_keys: &self.cc_keys,
         }
     }
 
-    fn known(&self) -> Known<'_> {
-        Known {
+    fn route(&self) -> CachedRoute<'_> {
+        CachedRoute {
             hops: &self.hops,
             denied: self.denied,
-            number: self.number,
+            exchange_index: self.exchange_index,
         }
     }
 }
@@ -88,7 +88,7 @@ impl Remembered {
 #[derive(Debug, Default)]
 pub(super) struct RouteCache {
     version: u64,
-    routes: Vec<Remembered>,
+    routes: Vec<CacheEntry>,
     index: HashTable<u32>,
     hasher: DefaultHashBuilder,
     last: usize,
@@ -99,48 +99,52 @@ pub(super) struct RouteCache {
 impl RouteCache {
     /// The remembered route for a publish, if the table is still the one that it was found in.
     #[inline]
-    pub(super) fn find(&mut self, version: u64, sought: Sought<'_>) -> Option<Known<'_>> {
+    pub(super) fn find(
+        &mut self,
+        version: u64,
+        route_key: RouteKey<'_>,
+    ) -> Option<CachedRoute<'_>> {
         if self.version != version {
-            self.forget(version);
+            self.clear(version);
             return None;
         }
         if let Some(last) = self.routes.get(self.last)
-            && last.is(sought)
+            && last.matches(route_key)
         {
-            return Some(self.routes[self.last].known());
+            return Some(self.routes[self.last].route());
         }
-        let hash = self.hasher.hash_one(sought);
+        let hash = self.hasher.hash_one(route_key);
         let routes = &self.routes;
-        let same = |&i: &u32| routes[i as usize].is(sought);
+        let same = |&i: &u32| routes[i as usize].matches(route_key);
         self.last = *self.index.find(hash, same)? as usize;
-        Some(self.routes[self.last].known())
+        Some(self.routes[self.last].route())
     }
 
-    pub(super) fn remember(&mut self, version: u64, sought: Sought<'_>, known: Known<'_>) {
-        if sought.copies.len() > COPIES_MAX {
+    pub(super) fn insert(&mut self, version: u64, route_key: RouteKey<'_>, route: CachedRoute<'_>) {
+        if route_key.cc_keys.len() > CC_KEYS_BYTES_MAX {
             return;
         }
         if self.version != version || self.routes.len() >= ROUTES_MAX || self.hops >= HOPS_MAX {
-            self.forget(version);
+            self.clear(version);
         }
-        self.hops += known.hops.len();
-        let hash = self.hasher.hash_one(sought);
+        self.hops += route.hops.len();
+        let hash = self.hasher.hash_one(route_key);
         self.last = self.routes.len();
-        self.routes.push(Remembered {
-            exchange: sought.exchange.into(),
-            key: sought.key.into(),
-            copies: sought.copies.into(),
-            hops: known.hops.into(),
-            denied: known.denied,
-            number: known.number,
+        self.routes.push(CacheEntry {
+            exchange: route_key.exchange.into(),
+            key: route_key.key.into(),
+            cc_keys: route_key.cc_keys.into(),
+            hops: route.hops.into(),
+            denied: route.denied,
+            exchange_index: route.exchange_index,
         });
         let (routes, hasher) = (&self.routes, &self.hasher);
         self.index.insert_unique(hash, self.last as u32, |&i| {
-            hasher.hash_one(routes[i as usize].sought())
+            hasher.hash_one(routes[i as usize].route_key())
         });
     }
 
-    fn forget(&mut self, version: u64) {
+    fn clear(&mut self, version: u64) {
         self.version = version;
         self.routes.clear();
         self.index.clear();
@@ -153,24 +157,24 @@ impl RouteCache {
 mod tests {
     use super::*;
 
-    fn known(hops: &[Hop], denied: u32) -> Known<'_> {
-        Known {
+    fn cached(hops: &[Hop], denied: u32) -> CachedRoute<'_> {
+        CachedRoute {
             hops,
             denied,
-            number: 7,
+            exchange_index: 7,
         }
     }
 
-    fn sought<'a>(key: &'a [u8], copies: &'a [u8]) -> Sought<'a> {
-        Sought {
+    fn key_of<'a>(key: &'a [u8], cc_keys: &'a [u8]) -> RouteKey<'a> {
+        RouteKey {
             exchange: b"x",
             key,
-            copies,
+            cc_keys,
         }
     }
 
     #[test]
-    fn routes_are_found_until_the_table_changes() {
+    fn routes_are_cached_until_table_version_changes() {
         let mut cache = RouteCache::default();
         let hop = |n| Hop {
             queue: QueueId(n),
@@ -179,25 +183,25 @@ mod tests {
         };
         for n in 0..1000u64 {
             let key = n.to_le_bytes();
-            assert_eq!(cache.find(1, sought(&key, b"")), None);
-            cache.remember(1, sought(&key, b""), known(&[hop(n)], n as u32 % 3));
+            assert_eq!(cache.find(1, key_of(&key, b"")), None);
+            cache.insert(1, key_of(&key, b""), cached(&[hop(n)], n as u32 % 3));
         }
         for n in (0..1000u64).rev() {
-            let found = cache.find(1, sought(&n.to_le_bytes(), b""));
-            assert_eq!(found, Some(known(&[hop(n)], n as u32 % 3)));
+            let found = cache.find(1, key_of(&n.to_le_bytes(), b""));
+            assert_eq!(found, Some(cached(&[hop(n)], n as u32 % 3)));
         }
         let five = 5u64.to_le_bytes();
-        let elsewhere = Sought {
+        let elsewhere = RouteKey {
             exchange: b"y",
-            ..sought(&five, b"")
+            ..key_of(&five, b"")
         };
         assert_eq!(cache.find(1, elsewhere), None);
-        assert_eq!(cache.find(2, sought(&five, b"")), None);
-        assert_eq!(cache.find(2, sought(&five, b"")), None);
+        assert_eq!(cache.find(2, key_of(&five, b"")), None);
+        assert_eq!(cache.find(2, key_of(&five, b"")), None);
     }
 
     #[test]
-    fn wide_routes_with_ever_new_keys_do_not_add_up() {
+    fn total_cached_hops_are_bounded() {
         let mut cache = RouteCache::default();
         let hop = Hop {
             queue: QueueId(1),
@@ -206,24 +210,24 @@ mod tests {
         };
         for n in 0..1000u64 {
             let key = n.to_le_bytes();
-            cache.remember(1, sought(&key, b""), known(&[hop; 1000], 0));
-            assert!(cache.find(1, sought(&key, b"")).is_some());
+            cache.insert(1, key_of(&key, b""), cached(&[hop; 1000], 0));
+            assert!(cache.find(1, key_of(&key, b"")).is_some());
         }
         let kept: usize = cache.routes.iter().map(|route| route.hops.len()).sum();
         assert!(kept <= HOPS_MAX + 1000, "{kept}");
     }
 
     #[test]
-    fn a_route_belongs_to_all_of_its_keys() {
+    fn cache_key_includes_cc_keys() {
         let mut cache = RouteCache::default();
-        cache.remember(1, sought(b"k", b"\x01a"), known(&[], 1));
-        assert_eq!(cache.find(1, sought(b"k", b"")), None);
-        assert_eq!(cache.find(1, sought(b"k", b"\x01b")), None);
-        assert_eq!(cache.find(1, sought(b"k", b"\x01a")), Some(known(&[], 1)));
-        let long = vec![1; COPIES_MAX + 1];
-        cache.remember(1, sought(b"k", &long), known(&[], 1));
+        cache.insert(1, key_of(b"k", b"\x01a"), cached(&[], 1));
+        assert_eq!(cache.find(1, key_of(b"k", b"")), None);
+        assert_eq!(cache.find(1, key_of(b"k", b"\x01b")), None);
+        assert_eq!(cache.find(1, key_of(b"k", b"\x01a")), Some(cached(&[], 1)));
+        let long = vec![1; CC_KEYS_BYTES_MAX + 1];
+        cache.insert(1, key_of(b"k", &long), cached(&[], 1));
         assert_eq!(
-            cache.find(1, sought(b"k", &long)),
+            cache.find(1, key_of(b"k", &long)),
             None,
             "memory is bounded"
         );

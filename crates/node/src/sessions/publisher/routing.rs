@@ -2,36 +2,36 @@
 //!
 //! Cost: a route and the permissions along it are looked up once for each version of the table.
 
-use super::routes::{Hop, Known, RouteCache, Sought};
-use super::{Draft, Hops, Publisher, Tag, Target, copies};
-use crate::access::audit::{self, Who};
+use super::routes::{CachedRoute, Hop, RouteCache, RouteKey};
+use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, copies};
+use crate::access::audit::{self, Actor};
 use crate::access::permissions::{Access, Permissions};
-use crate::node::directory::owners::{Address, Owners, lane_of};
+use crate::node::directory::owners::{RingAssignment, WorkerAddress, worker_index_of_queue};
 use crate::sessions::replies;
 use smallvec::SmallVec;
 use tokio::time::Instant;
-use warren_model::command::Place;
-use warren_model::head::Flags;
-use warren_model::{Level, NodeId, QueueId, Refusal};
+use warren_model::command::QueueLocation;
+use warren_model::head::RecordFlags;
+use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_routing::Table;
 
 /// The user who publishes. A publisher has the same one all its life, since the routes that it
 /// remembers were found with that user's permissions.
-pub(crate) struct Author<'a> {
+pub(crate) struct PublishingUser<'a> {
     pub(crate) user: &'a str,
     pub(crate) vhost: &'a str,
     pub(crate) permissions: &'a Permissions,
     /// For the audit log.
-    pub(crate) who: &'a dyn Fn() -> Who,
+    pub(crate) actor: &'a dyn Fn() -> Actor,
 }
 
 /// The part of a message's headers that affects its routing.
 #[derive(Clone, Copy, Default)]
-pub(super) struct ByHeaders<'a> {
+pub(super) struct HeaderRouting<'a> {
     /// The keys of `CC` and `BCC`.
-    pub(super) copies: &'a [u8],
-    pub(super) flags: Flags,
+    pub(super) cc_keys: &'a [u8],
+    pub(super) flags: RecordFlags,
 }
 
 impl Publisher {
@@ -40,61 +40,65 @@ impl Publisher {
     #[inline]
     pub(crate) fn publish(
         &mut self,
-        author: &Author<'_>,
-        draft: &Draft<'_>,
-        tag: Option<Tag>,
+        publishing_user: &PublishingUser<'_>,
+        message: &OutgoingMessage<'_>,
+        tag: Option<PublishTag>,
     ) -> Result<u32, Refusal> {
-        self.with_way(author, draft, |publisher, draft, hops, by_headers| {
-            publisher.passing.intake.to_confirm += u64::from(tag.is_some());
-            publisher.dispatch(author.vhost, draft, hops, by_headers, tag)
-        })
+        self.with_route(
+            publishing_user,
+            message,
+            |publisher, message, hops, header_routing| {
+                publisher.traffic.totals.to_confirm += u64::from(tag.is_some());
+                publisher.dispatch(publishing_user.vhost, message, hops, header_routing, tag)
+            },
+        )
     }
 
     /// Calls `then` with the message as its queues get it, those queues, and what its headers add.
     #[inline]
-    pub(super) fn with_way<R>(
+    pub(super) fn with_route<R>(
         &mut self,
-        author: &Author<'_>,
-        draft: &Draft<'_>,
-        then: impl FnOnce(&mut Self, &Draft<'_>, &[Hop], ByHeaders<'_>) -> R,
+        publishing_user: &PublishingUser<'_>,
+        message: &OutgoingMessage<'_>,
+        then: impl FnOnce(&mut Self, &OutgoingMessage<'_>, &[Hop], HeaderRouting<'_>) -> R,
     ) -> Result<R, Refusal> {
         let mut hops = Hops::new();
-        if !property_flags(draft.properties).is_ok_and(|f| f.has_headers()) {
-            self.way(author, draft, &[], &mut hops)?;
-            return Ok(then(self, draft, &hops, ByHeaders::default()));
+        if !property_flags(message.properties).is_ok_and(|f| f.has_headers()) {
+            self.resolve_route(publishing_user, message, &[], &mut hops)?;
+            return Ok(then(self, message, &hops, HeaderRouting::default()));
         }
-        let properties = Properties::parse(draft.properties)
+        let properties = Properties::parse(message.properties)
             .map_err(|_| Refusal::new(SYNTAX_ERROR, "malformed properties"))?;
-        let copies = copies::of(properties.headers.unwrap_or_default())?;
-        self.way(author, draft, &copies, &mut hops)?;
+        let cc_keys = copies::from_headers(properties.headers.unwrap_or_default())?;
+        self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
         let flags = self.flags(&hops, &properties)?;
-        let keeps_bcc = flags.has(Flags::BLIND_COPIES);
+        let keeps_bcc = flags.has(RecordFlags::HAS_BCC);
         let rewritten = (!keeps_bcc)
             .then(|| properties.without_header("BCC"))
             .flatten();
-        let properties = rewritten.as_deref().unwrap_or(draft.properties);
+        let properties = rewritten.as_deref().unwrap_or(message.properties);
         Ok(then(
             self,
-            &Draft {
+            &OutgoingMessage {
                 properties,
-                ..*draft
+                ..*message
             },
             &hops,
-            ByHeaders {
-                copies: &copies,
+            HeaderRouting {
+                cc_keys: &cc_keys,
                 flags,
             },
         ))
     }
 
     /// The flags of a message's record. Nodes of older releases would pass over them.
-    fn flags(&self, hops: &[Hop], properties: &Properties<'_>) -> Result<Flags, Refusal> {
+    fn flags(&self, hops: &[Hop], properties: &Properties<'_>) -> Result<RecordFlags, Refusal> {
         let headers = properties.headers.unwrap_or_default();
-        let flags = Flags::of_publish(headers, hops.iter().any(|hop| hop.is_delayed));
+        let flags = RecordFlags::for_publish(headers, hops.iter().any(|hop| hop.is_delayed));
         let level = self.node.metadata().table().level();
-        match (level >= Level::QUEUE_RULES, flags.delay_header()) {
+        match (level >= FeatureLevel::QUEUE_SETTINGS, flags.delay_header()) {
             (true, _) => Ok(flags),
-            (false, None) => Ok(Flags::default()),
+            (false, None) => Ok(RecordFlags::default()),
             (false, Some(header)) => Err(Refusal::precondition_failed(format!(
                 "the header '{header}' takes a newer release on all nodes"
             ))),
@@ -106,50 +110,62 @@ impl Publisher {
     pub(super) fn dispatch(
         &mut self,
         vhost: &str,
-        draft: &Draft<'_>,
+        message: &OutgoingMessage<'_>,
         hops: &[Hop],
-        ByHeaders { copies, flags }: ByHeaders<'_>,
-        tag: Option<Tag>,
+        HeaderRouting { cc_keys, flags }: HeaderRouting<'_>,
+        tag: Option<PublishTag>,
     ) -> u32 {
-        let queues = if flags.has(Flags::EXCHANGE_DELAY) {
-            self.enqueue_delayed(draft, flags, hops, tag)
+        let queues = if flags.has(RecordFlags::EXCHANGE_DELAY) {
+            self.enqueue_delayed(message, flags, hops, tag)
         } else {
-            self.enqueue(draft, flags, hops, tag)
+            self.enqueue(message, flags, hops, tag)
         };
         // No queue has an address for its name.
-        if queues > 0 && copies.is_empty() {
+        if queues > 0 && cc_keys.is_empty() {
             return queues;
         }
-        queues + self.reply(vhost, draft, copies, tag)
+        queues + self.send_direct_replies(vhost, message, cc_keys, tag)
     }
 
     /// The header `x-delay` counts only for queues behind an exchange that delays.
     fn enqueue_delayed(
         &mut self,
-        draft: &Draft<'_>,
-        flags: Flags,
+        message: &OutgoingMessage<'_>,
+        flags: RecordFlags,
         hops: &[Hop],
-        tag: Option<Tag>,
+        tag: Option<PublishTag>,
     ) -> u32 {
         let (later, now): (Hops, Hops) = hops.iter().copied().partition(|hop| hop.is_delayed);
-        self.enqueue(draft, flags.without(Flags::EXCHANGE_DELAY), &now, tag)
-            + self.enqueue(draft, flags, &later, tag)
+        self.enqueue(
+            message,
+            flags.without(RecordFlags::EXCHANGE_DELAY),
+            &now,
+            tag,
+        ) + self.enqueue(message, flags, &later, tag)
     }
 
-    fn reply(&mut self, vhost: &str, draft: &Draft<'_>, copies: &[u8], tag: Option<Tag>) -> u32 {
-        let addresses = reply_addresses(draft, copies);
+    fn send_direct_replies(
+        &mut self,
+        vhost: &str,
+        message: &OutgoingMessage<'_>,
+        cc_keys: &[u8],
+        tag: Option<PublishTag>,
+    ) -> u32 {
+        let addresses = reply_addresses(message, cc_keys);
         for &(node, address) in &addresses {
-            let blind = (!copies.is_empty()).then(|| {
-                Properties::parse(draft.properties)
+            let blind = (!cc_keys.is_empty()).then(|| {
+                Properties::parse(message.properties)
                     .ok()?
                     .without_header("BCC")
             });
-            let head = replies::Head {
+            let head = replies::ReplyHeader {
                 vhost: vhost.to_owned(),
                 address: address.to_owned(),
-                properties: blind.flatten().unwrap_or_else(|| draft.properties.to_vec()),
+                properties: blind
+                    .flatten()
+                    .unwrap_or_else(|| message.properties.to_vec()),
             };
-            let is_sent = replies::send(&self.node, node, head, draft.body);
+            let is_sent = replies::send(&self.node, node, head, message.body);
             self.outcomes.extend(tag.map(|tag| (tag, is_sent)));
         }
         addresses.len() as u32
@@ -159,8 +175,8 @@ impl Publisher {
     pub(crate) fn count_traffic(&mut self, at: Instant) {
         self.node
             .counters()
-            .count_intake(std::mem::take(&mut self.passing.intake));
-        if !self.passing.flush(at) {
+            .add_publish_totals(std::mem::take(&mut self.traffic.totals));
+        if !self.traffic.flush(at) {
             self.cache = RouteCache::default();
         }
     }
@@ -168,105 +184,113 @@ impl Publisher {
     /// The way of a message, if its author may use all of its keys: remembered, or found in the
     /// routing table. It is written in place, since moving what was just written stalls.
     #[inline]
-    fn way(
+    fn resolve_route(
         &mut self,
-        author: &Author<'_>,
-        draft: &Draft<'_>,
-        copies: &[u8],
+        publishing_user: &PublishingUser<'_>,
+        message: &OutgoingMessage<'_>,
+        cc_keys: &[u8],
         hops: &mut Hops,
     ) -> Result<(), Refusal> {
-        let sought = Sought {
-            exchange: draft.exchange,
-            key: draft.routing_key,
-            copies,
+        let route_key = RouteKey {
+            exchange: message.exchange,
+            key: message.routing_key,
+            cc_keys,
         };
         let version = self.node.metadata().table().version();
-        let Some(known) = self.cache.find(version, sought) else {
-            *hops = self.find_route(author, draft, sought)?;
+        let Some(cached) = self.cache.find(version, route_key) else {
+            *hops = self.find_route(publishing_user, message, route_key)?;
             return Ok(());
         };
-        match known.hops {
+        match cached.hops {
             [only] => hops.push(*only),
             all => hops.extend_from_slice(all),
         }
-        self.node.access.denials.count(known.denied);
-        self.passing.count(known.number, known.hops.len());
-        self.passing
-            .intake
-            .count(draft.body.len(), known.hops.len());
+        self.node.access.denials.count(cached.denied);
+        self.traffic.count(cached.exchange_index, cached.hops.len());
+        self.traffic
+            .totals
+            .count(message.body.len(), cached.hops.len());
         Ok(())
     }
 
     fn find_route(
         &mut self,
-        author: &Author<'_>,
-        draft: &Draft<'_>,
-        sought: Sought<'_>,
+        publishing_user: &PublishingUser<'_>,
+        message: &OutgoingMessage<'_>,
+        route_key: RouteKey<'_>,
     ) -> Result<Hops, Refusal> {
-        let keys: SmallVec<[&[u8]; 4]> = std::iter::once(sought.key)
-            .chain(copies::keys(sought.copies))
+        let keys: SmallVec<[&[u8]; 4]> = std::iter::once(route_key.key)
+            .chain(copies::keys(route_key.cc_keys))
             .collect();
-        let (node, vhost) = (self.node.clone(), author.vhost);
+        let (node, vhost) = (self.node.clone(), publishing_user.vhost);
         let table = node.metadata().table().read();
-        let exchange = String::from_utf8_lossy(draft.exchange);
-        let permissions = author.permissions;
+        let exchange = String::from_utf8_lossy(message.exchange);
+        let permissions = publishing_user.permissions;
         if let Err(refusal) =
-            permissions.check_publish(&table, author.user, vhost, &exchange, &keys)
+            permissions.check_publish(&table, publishing_user.user, vhost, &exchange, &keys)
         {
-            let who = (author.who)();
-            audit::change_refused(&who, "exchange.publish", vhost, &exchange, &refusal.text);
+            let actor = (publishing_user.actor)();
+            audit::change_refused(&actor, "exchange.publish", vhost, &exchange, &refusal.text);
             return Err(refusal);
         }
-        let ask = warren_routing::Publish {
+        let query = warren_routing::Publish {
             vhost,
-            exchange: draft.exchange,
+            exchange: message.exchange,
             routing_keys: &keys,
-            properties: draft.properties,
+            properties: message.properties,
         };
         table
-            .route(&ask, &mut self.route)
+            .route(&query, &mut self.route)
             .map_err(|e| e.refusal())?;
-        let number = self
-            .passing
-            .number(&node.counters().traffic, vhost, draft.exchange);
-        let owners = node.owners(&table);
+        let exchange_index =
+            self.traffic
+                .exchange_index(&node.counters().traffic, vhost, message.exchange);
+        let assignment = node.assignment(&table);
         let mut hops = Hops::with_capacity(self.route.queues.len());
         let checks = node.settings().queue_write_checks;
         let mut denied = 0;
         for i in 0..self.route.queues.len() {
             let queue = self.route.queues[i];
-            if checks && self.is_denied(author, &table, queue.id, &exchange) {
+            if checks && self.is_denied(publishing_user, &table, queue.id, &exchange) {
                 denied += 1;
             } else {
                 hops.push(Hop {
                     is_delayed: self.route.is_delayed(queue.id),
-                    ..self.hop(&owners, queue.id, queue.place)
+                    ..self.hop(&assignment, queue.id, queue.place)
                 });
             }
         }
         if self.route.cacheable {
-            let known = Known {
+            let cached = CachedRoute {
                 hops: &hops,
                 denied,
-                number,
+                exchange_index,
             };
-            self.cache.remember(table.index(), sought, known);
+            self.cache.insert(table.index(), route_key, cached);
         }
         node.access.denials.count(denied);
-        self.passing.count(number, hops.len());
-        self.passing.intake.count(draft.body.len(), hops.len());
+        self.traffic.count(exchange_index, hops.len());
+        self.traffic.totals.count(message.body.len(), hops.len());
         Ok(hops)
     }
 
-    pub(super) fn hop(&mut self, owners: &Owners, queue: QueueId, place: Place) -> Hop {
-        let target = match place {
-            Place::Shard(shard) => Some(Target::Shard(shard)),
-            Place::Node(node, incarnation) => {
-                let (owner, lane) = (owners.of_incarnation(node, incarnation), lane_of(queue));
-                owner.map(|node| Target::Lane(Address { node, lane }))
+    pub(super) fn hop(
+        &mut self,
+        assignment: &RingAssignment,
+        queue: QueueId,
+        location: QueueLocation,
+    ) -> Hop {
+        let target = match location {
+            QueueLocation::Shard(shard) => Some(BatchTarget::Shard(shard)),
+            QueueLocation::Node(node, incarnation) => {
+                let (leader, worker) = (
+                    assignment.node_if_up(node, incarnation),
+                    worker_index_of_queue(queue),
+                );
+                leader.map(|node| BatchTarget::Worker(WorkerAddress { node, worker }))
             }
         };
-        let outgoing = target.map(|target| self.outgoing(target) as u16);
+        let outgoing = target.map(|target| self.outgoing_index(target) as u16);
         Hop {
             queue,
             outgoing,
@@ -277,7 +301,7 @@ impl Publisher {
     /// Whether the author may not write to a queue that a message was routed to.
     fn is_denied(
         &self,
-        author: &Author<'_>,
+        publishing_user: &PublishingUser<'_>,
         table: &Table,
         queue: QueueId,
         exchange: &str,
@@ -285,15 +309,16 @@ impl Publisher {
         let Some(view) = table.queue_by_id(queue) else {
             return false;
         };
-        let (user, vhost, name) = (author.user, author.vhost, view.name);
-        let is_allowed = author
-            .permissions
-            .allow(table, user, vhost, Access::Write, name);
+        let (user, vhost, name) = (publishing_user.user, publishing_user.vhost, view.name);
+        let is_allowed =
+            publishing_user
+                .permissions
+                .allows(table, user, vhost, Access::Write, name);
         if !is_allowed {
             self.node
                 .access
                 .denials
-                .tell(author.who, vhost, exchange, name);
+                .log(publishing_user.actor, vhost, exchange, name);
         }
         !is_allowed
     }
@@ -301,12 +326,12 @@ impl Publisher {
 
 /// The reply addresses among a message's keys, each once. The default exchange alone leads there.
 pub(super) fn reply_addresses<'a>(
-    draft: &Draft<'a>,
-    copies: &'a [u8],
+    message: &OutgoingMessage<'a>,
+    cc_keys: &'a [u8],
 ) -> SmallVec<[(NodeId, &'a str); 1]> {
     let mut addresses = SmallVec::new();
-    if draft.exchange.is_empty() {
-        let keys = std::iter::once(draft.routing_key).chain(copies::keys(copies));
+    if message.exchange.is_empty() {
+        let keys = std::iter::once(message.routing_key).chain(copies::keys(cc_keys));
         addresses.extend(keys.filter_map(replies::parse));
         addresses.sort_unstable();
         addresses.dedup();

@@ -2,9 +2,9 @@
 //!
 //! Checks, permissions and counts are those of a mandatory publish on a channel with confirms.
 
-use super::standalone::{Interrupted, LEASE_PAUSE, Standalone};
-use super::{Author, Draft, Tag};
-use crate::access::audit::{self, Who};
+use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
+use super::{OutgoingMessage, PublishTag, PublishingUser};
+use crate::access::audit::{self, Actor};
 use crate::access::permissions::{Permissions, may_impersonate};
 use crate::node::Node;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub enum PublishError {
     NoLease,
     /// One of its queues has not taken it.
     #[error("the message was not taken: a queue is full, or its owner cannot be reached now")]
-    NotTaken,
+    Nacked,
     /// No outcome has come, for this reason.
     #[error("{0}; whether it was carried out is not known")]
     Unknown(String),
@@ -43,25 +43,26 @@ pub enum PublishError {
 /// See [`PublishError`].
 pub async fn publish(
     node: &Arc<Node>,
-    who: &Who,
+    actor: &Actor,
     vhost: &str,
-    draft: &Draft<'_>,
-    patience: Duration,
+    message: &OutgoingMessage<'_>,
+    timeout: Duration,
 ) -> Result<bool, PublishError> {
-    let until = Instant::now() + patience;
-    if node.alarms().alarm() {
+    let until = Instant::now() + timeout;
+    if node.alarms().is_active() {
         return Err(PublishError::Blocked);
     }
     while !node.metadata().may_route() {
         if Instant::now() >= until {
             return Err(PublishError::NoLease);
         }
-        sleep(LEASE_PAUSE).await;
+        sleep(LEASE_POLL_INTERVAL).await;
     }
-    check(node, who, vhost, draft).map_err(PublishError::Refused)?;
-    let mut session = Standalone::open(node);
-    let queues = begin(&mut session, who, vhost, draft).map_err(PublishError::Refused)?;
-    let outcome = timeout_at(until, is_taken_by_all(&mut session, queues)).await;
+    check(node, actor, vhost, message).map_err(PublishError::Refused)?;
+    let mut session = StandalonePublisher::open(node);
+    let queues =
+        start_publish(&mut session, actor, vhost, message).map_err(PublishError::Refused)?;
+    let outcome = timeout_at(until, wait_for_outcomes(&mut session, queues)).await;
     let counts = MessageCounts {
         publish: 1,
         confirm: matches!(outcome, Ok(Ok(true))).into(),
@@ -71,68 +72,78 @@ pub async fn publish(
     node.counters().count_messages(counts, Instant::now());
     match outcome {
         Ok(Ok(true)) => Ok(queues > 0),
-        Ok(Ok(false)) => Err(PublishError::NotTaken),
+        Ok(Ok(false)) => Err(PublishError::Nacked),
         Ok(Err(why)) => Err(PublishError::Unknown(why.to_string())),
         Err(_) => Err(PublishError::Unknown(format!(
             "nobody answered the request within {} s: the queue's owner may be out of reach",
-            patience.as_secs()
+            timeout.as_secs()
         ))),
     }
 }
 
-fn check(node: &Node, who: &Who, vhost: &str, draft: &Draft<'_>) -> Result<(), Refusal> {
-    let (table, user) = (node.metadata().table().read(), &who.user);
+fn check(
+    node: &Node,
+    actor: &Actor,
+    vhost: &str,
+    message: &OutgoingMessage<'_>,
+) -> Result<(), Refusal> {
+    let (table, user) = (node.metadata().table().read(), &actor.user);
     if table.permission(user, vhost).is_none() {
         let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
-        let exchange = String::from_utf8_lossy(draft.exchange);
-        audit::change_refused(who, "exchange.publish", vhost, &exchange, &reason);
+        let exchange = String::from_utf8_lossy(message.exchange);
+        audit::change_refused(actor, "exchange.publish", vhost, &exchange, &reason);
         return Err(Refusal::access_refused(reason));
     }
     let limits = node.settings().limits;
-    check_size(draft.body.len() as u64, limits.message_max)?;
+    check_size(message.body.len() as u64, limits.message_max)?;
     // Consumers get the properties in one frame.
     let (frame, max) = (
-        draft.properties.len() + HEADER_FRAME_BYTES,
+        message.properties.len() + HEADER_FRAME_BYTES,
         limits.frame_max,
     );
     if max != 0 && frame > max as usize {
         let text = format!("the properties need a frame of {frame} bytes; frame_max is {max}");
         return Err(Refusal::precondition_failed(text));
     }
-    with_reply_address(draft.properties, None)?;
-    check_properties(draft.properties, user, || may_impersonate(&table, user))
+    with_reply_address(message.properties, None)?;
+    check_properties(message.properties, user, || may_impersonate(&table, user))
 }
 
 /// Returns how many outcomes will come.
-fn begin(
-    session: &mut Standalone,
-    who: &Who,
+fn start_publish(
+    session: &mut StandalonePublisher,
+    actor: &Actor,
     vhost: &str,
-    draft: &Draft<'_>,
+    message: &OutgoingMessage<'_>,
 ) -> Result<u32, Refusal> {
-    let author = Author {
-        user: &who.user,
+    let publishing_user = PublishingUser {
+        user: &actor.user,
         vhost,
         permissions: &Permissions::default(),
-        who: &|| who.clone(),
+        actor: &|| actor.clone(),
     };
-    let tag = Tag {
+    let tag = PublishTag {
         series: 0,
         sequence: 0,
     };
-    let queues = session.publisher.publish(&author, draft, Some(tag))?;
+    let queues = session
+        .publisher
+        .publish(&publishing_user, message, Some(tag))?;
     session.publisher.count_traffic(Instant::now());
     Ok(queues)
 }
 
-async fn is_taken_by_all(session: &mut Standalone, mut open: u32) -> Result<bool, Interrupted> {
-    let mut by_all = true;
-    while open > 0 {
-        session.turn().await?;
-        for (_, is_taken) in session.publisher.outcomes() {
-            open -= 1;
-            by_all &= is_taken;
+async fn wait_for_outcomes(
+    session: &mut StandalonePublisher,
+    mut outstanding: u32,
+) -> Result<bool, SessionInterrupted> {
+    let mut all_accepted = true;
+    while outstanding > 0 {
+        session.drive().await?;
+        for (_, is_accepted) in session.publisher.outcomes() {
+            outstanding -= 1;
+            all_accepted &= is_accepted;
         }
     }
-    Ok(by_all)
+    Ok(all_accepted)
 }

@@ -1,19 +1,19 @@
 //! Messages that are routed now and enqueued later, as a transaction's are.
 
 use super::routes::Hop;
-use super::routing::{ByHeaders, reply_addresses};
-use super::{Author, Draft, Publisher, Tag};
+use super::routing::{HeaderRouting, reply_addresses};
+use super::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use warren_model::Refusal;
-use warren_model::head::Flags;
+use warren_model::head::RecordFlags;
 
 /// A message with its way. It is good for the publisher alone that made it.
-pub(crate) struct Staged {
+pub(crate) struct StagedMessage {
     exchange: Box<[u8]>,
     routing_key: Box<[u8]>,
     properties: Box<[u8]>,
     body: Box<[u8]>,
-    copies: Box<[u8]>,
-    flags: Flags,
+    cc_keys: Box<[u8]>,
+    flags: RecordFlags,
     hops: Vec<Hop>,
 }
 
@@ -22,20 +22,20 @@ impl Publisher {
     /// receivers. None if it has no route.
     pub(crate) fn stage(
         &mut self,
-        author: &Author<'_>,
-        draft: &Draft<'_>,
-    ) -> Result<Option<(Staged, u32)>, Refusal> {
-        self.with_way(
-            author,
-            draft,
-            |_, draft, hops, ByHeaders { copies, flags }| {
-                let receivers = hops.len() + reply_addresses(draft, copies).len();
-                let staged = || Staged {
-                    exchange: draft.exchange.into(),
-                    routing_key: draft.routing_key.into(),
-                    properties: draft.properties.into(),
-                    body: draft.body.into(),
-                    copies: copies.into(),
+        publishing_user: &PublishingUser<'_>,
+        message: &OutgoingMessage<'_>,
+    ) -> Result<Option<(StagedMessage, u32)>, Refusal> {
+        self.with_route(
+            publishing_user,
+            message,
+            |_, message, hops, HeaderRouting { cc_keys, flags }| {
+                let receivers = hops.len() + reply_addresses(message, cc_keys).len();
+                let staged = || StagedMessage {
+                    exchange: message.exchange.into(),
+                    routing_key: message.routing_key.into(),
+                    properties: message.properties.into(),
+                    body: message.body.into(),
+                    cc_keys: cc_keys.into(),
                     flags,
                     hops: hops.into(),
                 };
@@ -46,14 +46,19 @@ impl Publisher {
 
     /// Publishes a message to those of its queues that are still there. Returns how many outcomes
     /// will come.
-    pub(crate) fn publish_staged(&mut self, vhost: &str, mut staged: Staged, tag: Tag) -> u32 {
+    pub(crate) fn publish_staged(
+        &mut self,
+        vhost: &str,
+        mut staged: StagedMessage,
+        tag: PublishTag,
+    ) -> u32 {
         {
             let table = self.node.metadata().table().read();
             staged
                 .hops
                 .retain(|hop| table.queue_by_id(hop.queue).is_some());
         }
-        let draft = Draft {
+        let message = OutgoingMessage {
             exchange: &staged.exchange,
             routing_key: &staged.routing_key,
             properties: &staged.properties,
@@ -61,10 +66,10 @@ impl Publisher {
         };
         self.dispatch(
             vhost,
-            &draft,
+            &message,
             &staged.hops,
-            ByHeaders {
-                copies: &staged.copies,
+            HeaderRouting {
+                cc_keys: &staged.cc_keys,
                 flags: staged.flags,
             },
             Some(tag),

@@ -1,12 +1,12 @@
 //! A publisher with a session of its own, for a task that serves no connection.
 //!
-//! Invariant: its owner awaits [`Standalone::turn`] whenever it waits at all, since a shard's new
+//! Invariant: its owner awaits [`StandalonePublisher::drive`] whenever it waits at all, since a shard's new
 //! leader delivers nothing until every session has heard of it.
 
 use super::Publisher;
-use super::batches::Undecided;
+use super::batches::OutcomeUnknown;
 use crate::node::Node;
-use crate::sessions::connection::Inbox;
+use crate::sessions::connection::InboxMessage;
 use crate::wire::ToSession;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,25 +14,25 @@ use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 
 /// The pause between two looks at whether the node may route again.
-pub(super) const LEASE_PAUSE: Duration = Duration::from_millis(10);
+pub(super) const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The session cannot go on, and the outcomes that it awaits stay unknown.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Interrupted {
+pub(super) enum SessionInterrupted {
     /// The node stops, or was cut off.
     #[error("{0}")]
     Closed(String),
     #[error(transparent)]
-    Undecided(#[from] Undecided),
+    OutcomeUnknown(#[from] OutcomeUnknown),
 }
 
 /// The session ends when this is dropped.
-pub(super) struct Standalone {
+pub(super) struct StandalonePublisher {
     pub(super) publisher: Publisher,
-    inbox: mpsc::UnboundedReceiver<Inbox>,
+    inbox: mpsc::UnboundedReceiver<InboxMessage>,
 }
 
-impl Standalone {
+impl StandalonePublisher {
     pub(super) fn open(node: &Arc<Node>) -> Self {
         let (sender, inbox) = mpsc::unbounded_channel();
         let publisher = Publisher::new(node.clone(), node.register_session(sender));
@@ -40,7 +40,7 @@ impl Standalone {
     }
 
     /// Sends what was published, and waits until there may be outcomes. Safe to cancel.
-    pub(super) async fn turn(&mut self) -> Result<(), Interrupted> {
+    pub(super) async fn drive(&mut self) -> Result<(), SessionInterrupted> {
         self.publisher.flush();
         if !self.publisher.outcomes.is_empty() {
             return Ok(());
@@ -50,40 +50,40 @@ impl Standalone {
             None => self.inbox.recv().await,
         };
         while let Some(message) = next {
-            self.take(message)?;
+            self.handle_message(message)?;
             next = self.inbox.try_recv().ok();
         }
-        Ok(self.publisher.give_up()?)
+        Ok(self.publisher.expire_batches()?)
     }
 
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "all else concerns connections and consumers"
     )]
-    fn take(&mut self, message: Inbox) -> Result<(), Interrupted> {
+    fn handle_message(&mut self, message: InboxMessage) -> Result<(), SessionInterrupted> {
         match message {
-            Inbox::Owner(ToSession::Published {
+            InboxMessage::Queue(ToSession::Published {
                 shard,
                 number,
                 refused,
             }) => {
-                self.publisher.published(shard, number, &refused);
+                self.publisher.handle_outcome(shard, number, &refused);
             }
-            Inbox::NodeLost(node) => self.publisher.node_lost(node),
-            Inbox::Leader(token) => {
+            InboxMessage::NodeLost(node) => self.publisher.node_lost(node),
+            InboxMessage::LeaderAnnounced(token) => {
                 self.publisher
                     .leader_announced(token.shard, token.leader.term);
             }
-            Inbox::Close(why) => return Err(Interrupted::Closed(why)),
+            InboxMessage::Close(why) => return Err(SessionInterrupted::Closed(why)),
             _ => {}
         }
         Ok(())
     }
 }
 
-impl Drop for Standalone {
+impl Drop for StandalonePublisher {
     fn drop(&mut self) {
-        self.publisher.leave();
-        self.publisher.node.forget_session(self.publisher.id);
+        self.publisher.notify_session_end();
+        self.publisher.node.unregister_session(self.publisher.id);
     }
 }

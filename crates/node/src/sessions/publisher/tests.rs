@@ -1,37 +1,38 @@
 //! Publishers against a node in this process.
 
-use super::courier::{Courier, Fate, Parcel};
-use super::standalone::Standalone;
+use super::courier::{InternalMessage, InternalPublisher, PublishResult};
+use super::standalone::StandalonePublisher;
 use super::*;
-use crate::sessions::connection::Inbox;
-use crate::testing::{Amqp, DEADLINE, start};
+use crate::sessions::connection::InboxMessage;
+use crate::testing::{TEST_TIMEOUT, TestClient, start};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use warren_model::{QueueId, QueueRef};
 
 /// A node with the queues `a` and `b`, and a courier.
-struct World {
+struct Fixture {
     node: Arc<Node>,
-    client: Amqp,
-    courier: Courier<u32>,
-    fates: mpsc::UnboundedReceiver<Vec<(u32, Fate)>>,
+    client: TestClient,
+    internal: InternalPublisher<u32>,
+    results: mpsc::UnboundedReceiver<Vec<(u32, PublishResult)>>,
 }
 
-impl World {
+impl Fixture {
     async fn new() -> Self {
         let node = start().await;
-        let mut client = Amqp::open(&node).await;
+        let mut client = TestClient::open(&node).await;
         for queue in ["a", "b"] {
             client.declare(queue).await;
         }
-        let (sender, fates) = mpsc::unbounded_channel();
-        let courier = Courier::start(node.clone(), move |fates| drop(sender.send(fates)));
+        let (sender, results) = mpsc::unbounded_channel();
+        let internal =
+            InternalPublisher::start(node.clone(), move |results| drop(sender.send(results)));
         Self {
             node,
             client,
-            courier,
-            fates,
+            internal,
+            results,
         }
     }
 
@@ -40,7 +41,7 @@ impl World {
         let view = table.queue("/", name).unwrap();
         QueueRef {
             id: view.id,
-            place: view.place,
+            location: view.place,
         }
     }
 
@@ -51,40 +52,49 @@ impl World {
         let mut writer = Publisher::new(self.node.clone(), self.node.own_session());
         enqueue(&mut writer, self.queue("a"), &body, 0);
         let record = writer.outgoing.remove(0).block.into();
-        self.courier.send(Parcel { tag, record, to });
+        self.internal.send(InternalMessage { tag, record, to });
     }
 
-    async fn fates(&mut self, count: usize) -> Vec<(u32, Fate)> {
+    async fn results(&mut self, count: usize) -> Vec<(u32, PublishResult)> {
         let mut all = Vec::new();
         while all.len() < count {
-            all.extend(timeout(DEADLINE, self.fates.recv()).await.unwrap().unwrap());
+            all.extend(
+                timeout(TEST_TIMEOUT, self.results.recv())
+                    .await
+                    .unwrap()
+                    .unwrap(),
+            );
         }
         all
     }
 
-    async fn sessions_come_to(&self, count: usize) {
+    async fn wait_for_session_count(&self, count: usize) {
         let reached = async {
             while self.node.session_count() != count {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(DEADLINE, reached).await.unwrap();
+        timeout(TEST_TIMEOUT, reached).await.unwrap();
     }
 }
 
 fn enqueue(publisher: &mut Publisher, queue: QueueRef, body: &[u8], sequence: u64) {
-    let draft = Draft {
+    let message = OutgoingMessage {
         exchange: b"",
         routing_key: b"k",
         properties: &[0, 0],
         body,
     };
-    let hop = publisher.hop(&publisher.node.current_owners(), queue.id, queue.place);
+    let hop = publisher.hop(
+        &publisher.node.current_assignment(),
+        queue.id,
+        queue.location,
+    );
     publisher.enqueue(
-        &draft,
-        Flags::default(),
+        &message,
+        RecordFlags::default(),
         &[hop],
-        Some(Tag {
+        Some(PublishTag {
             series: 0,
             sequence,
         }),
@@ -92,72 +102,81 @@ fn enqueue(publisher: &mut Publisher, queue: QueueRef, body: &[u8], sequence: u6
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_courier_keeps_the_order_of_more_than_its_window() {
-    let mut world = World::new().await;
+async fn internal_publisher_keeps_order_beyond_its_window() {
+    let mut fixture = Fixture::new().await;
     for tag in 0..300 {
-        world.send(tag, world.queue("a"));
+        fixture.send(tag, fixture.queue("a"));
     }
-    let taken: Vec<_> = (0..300).map(|tag| (tag, Fate::Taken)).collect();
-    assert_eq!(world.fates(300).await, taken);
-    assert!(!world.client.get("b").await);
-    world.client.consume("a").await;
-    assert_eq!(world.client.delivered(300).await, Vec::from_iter(0..300));
-    world.sessions_come_to(1).await;
+    let taken: Vec<_> = (0..300).map(|tag| (tag, PublishResult::Accepted)).collect();
+    assert_eq!(fixture.results(300).await, taken);
+    assert!(!fixture.client.get("b").await);
+    fixture.client.consume("a").await;
+    assert_eq!(fixture.client.delivered(300).await, Vec::from_iter(0..300));
+    fixture.wait_for_session_count(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_parcel_has_its_own_fate() {
-    let mut world = World::new().await;
-    let a = world.queue("a");
+async fn each_internal_message_gets_its_own_result() {
+    let mut fixture = Fixture::new().await;
+    let a = fixture.queue("a");
     let gone = QueueRef {
         id: QueueId(1),
         ..a
     };
-    let cases = [(a, Fate::Taken), (gone, Fate::Refused), (a, Fate::Taken)];
+    let cases = [
+        (a, PublishResult::Accepted),
+        (gone, PublishResult::Refused),
+        (a, PublishResult::Accepted),
+    ];
     let mut expected = Vec::new();
-    for (tag, (to, fate)) in (0..).zip(cases) {
-        world.send(tag, to);
-        expected.push((tag, fate));
+    for (tag, (to, result)) in (0..).zip(cases) {
+        fixture.send(tag, to);
+        expected.push((tag, result));
     }
-    let mut fates = world.fates(expected.len()).await;
-    fates.sort_by_key(|(tag, _)| *tag);
-    assert_eq!(fates, expected);
+    let mut results = fixture.results(expected.len()).await;
+    results.sort_by_key(|(tag, _)| *tag);
+    assert_eq!(results, expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_courier_whose_session_was_closed_refuses_the_rest_and_begins_anew() {
-    let mut world = World::new().await;
-    let place = warren_model::command::Place::Shard(ShardId(9));
+async fn internal_publisher_refuses_pending_and_reopens_after_close() {
+    let mut fixture = Fixture::new().await;
+    let place = warren_model::command::QueueLocation::Shard(ShardId(9));
     let leaderless = QueueRef {
-        place,
-        ..world.queue("a")
+        location: place,
+        ..fixture.queue("a")
     };
-    world.send(1, leaderless);
-    world.sessions_come_to(2).await;
-    world.node.broadcast(|| Inbox::Close("cut off".into()));
-    assert_eq!(world.fates(1).await, [(1, Fate::Refused)]);
-    world.send(2, world.queue("a"));
-    assert_eq!(world.fates(1).await, [(2, Fate::Taken)]);
+    fixture.send(1, leaderless);
+    fixture.wait_for_session_count(2).await;
+    fixture
+        .node
+        .broadcast_to_sessions(|| InboxMessage::Close("cut off".into()));
+    assert_eq!(fixture.results(1).await, [(1, PublishResult::Refused)]);
+    fixture.send(2, fixture.queue("a"));
+    assert_eq!(fixture.results(1).await, [(2, PublishResult::Accepted)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_batch_that_is_sent_again_counts_once() {
-    let mut world = World::new().await;
-    let mut session = Standalone::open(&world.node);
-    let (shard, term) = world.node.leaders().of(world.node.id())[0];
-    enqueue(&mut session.publisher, world.queue("a"), b"m", 7);
+async fn resent_batch_is_applied_once() {
+    let mut fixture = Fixture::new().await;
+    let mut session = StandalonePublisher::open(&fixture.node);
+    let (shard, term) = fixture.node.leaders().led_by(fixture.node.id())[0];
+    enqueue(&mut session.publisher, fixture.queue("a"), b"m", 7);
     assert!(session.publisher.leader_announced(shard, term));
     assert!(!session.publisher.leader_announced(shard, term + 1));
     while session.publisher.is_in_flight(shard, 1) {
-        timeout(DEADLINE, session.turn()).await.unwrap().unwrap();
+        timeout(TEST_TIMEOUT, session.drive())
+            .await
+            .unwrap()
+            .unwrap();
     }
     let outcomes = session.publisher.outcomes().map(|(t, ok)| (t.sequence, ok));
     assert_eq!(outcomes.collect::<Vec<_>>(), [(7, true)]);
-    let known_to = std::mem::take(&mut session.publisher.known_to);
+    let before = std::mem::take(&mut session.publisher.contacted_workers);
     session.publisher.leader_announced(shard, term);
-    let told = &session.publisher.known_to;
-    assert_eq!(*told, known_to, "each next leader hears of the end");
+    let after = &session.publisher.contacted_workers;
+    assert_eq!(*after, before, "each next leader hears of the end");
     drop(session);
-    assert!(world.client.get("a").await);
-    assert!(!world.client.get("a").await);
+    assert!(fixture.client.get("a").await);
+    assert!(!fixture.client.get("a").await);
 }

@@ -1,17 +1,17 @@
 //! The causes for which messages leave and come back: in the log, and in their effects.
 
 use super::rig::{GETTER, NODE, QUEUE, Rig, SESSION};
-use crate::calls::Ask;
-use crate::cause::Cause;
-use crate::shard::{Effect, Shard};
+use crate::calls::QueueRequestKind;
+use crate::cause::ChangeCause;
+use crate::shard::{ApplyEffect, ShardState};
 use crate::testing::plain;
-use warren_model::{Level, Rules, Settlement};
+use warren_model::{FeatureLevel, QueueSettings, Settlement};
 
 /// Positions and causes as a follower reads them, after a message has gone each way.
-fn causes_at(level: Level) -> Vec<(u64, Cause)> {
-    let mut rig = Rig::replicated(Rules::default());
+fn causes_at(level: FeatureLevel) -> Vec<(u64, ChangeCause)> {
+    let mut rig = Rig::replicated(QueueSettings::default());
     rig.now.level = level;
-    rig.publish([plain(1), plain(2), plain(3).living(5), plain(4)]);
+    rig.publish([plain(1), plain(2), plain(3).with_ttl(5), plain(4)]);
     for settlement in [
         Settlement::Requeue,
         Settlement::Fail,
@@ -21,25 +21,25 @@ fn causes_at(level: Level) -> Vec<(u64, Cause)> {
         let got = rig.get().unwrap();
         rig.settle(&got, settlement);
     }
-    rig.pass(10);
+    rig.advance(10);
     rig.get();
     rig.release(GETTER);
-    rig.ask(Ask::Purge);
-    let (mut follower, mut causes) = (Shard::default(), Vec::new());
-    let mut note = |effect| {
-        if let Effect::Caused(span, cause) = effect {
+    rig.request(QueueRequestKind::Purge);
+    let (mut follower, mut causes) = (ShardState::default(), Vec::new());
+    let mut record = |effect| {
+        if let ApplyEffect::Caused(span, cause) = effect {
             causes.push((span.position, cause));
         }
     };
-    for (index, entry) in (0..).zip(&rig.around.log) {
-        follower.apply(index, entry, &mut note).unwrap();
+    for (index, entry) in (0..).zip(&rig.env.log) {
+        follower.apply(index, entry, &mut record).unwrap();
     }
     causes
 }
 
 #[test]
-fn the_log_has_the_cause_of_each_change_from_level_4_on() {
-    use Cause::*;
+fn causes_are_logged_from_feature_level_4() {
+    use ChangeCause::*;
     let expected = [
         (1, Returned),
         (1, Failed),
@@ -49,26 +49,26 @@ fn the_log_has_the_cause_of_each_change_from_level_4_on() {
         (4, ChannelLost),
         (4, Purged),
     ];
-    assert_eq!(causes_at(Level(4)), expected);
-    assert_eq!(causes_at(Level(3)), []);
+    assert_eq!(causes_at(FeatureLevel(4)), expected);
+    assert_eq!(causes_at(FeatureLevel(3)), []);
 }
 
 #[test]
-fn the_messages_of_a_lost_node_wait_for_the_timeout_and_have_not_failed() {
-    let mut rig = Rig::replicated(Rules {
+fn lost_node_messages_wait_for_timeout_without_counting_as_failed() {
+    let mut rig = Rig::replicated(QueueSettings {
         disconnected_timeout_ms: Some(1000),
-        ..Rules::default()
+        ..QueueSettings::default()
     });
     rig.publish([plain(1), plain(2)]);
     rig.consume(1, 1, 0);
     rig.consume(2, 1, 0);
     rig.release(2);
-    rig.act(|leader, turn| leader.incarnation_ended(NODE, SESSION.incarnation, turn));
+    rig.act(|leader, step| leader.incarnation_ended(NODE, SESSION.incarnation, step));
     rig.fail_over();
-    rig.pass(995);
+    rig.advance(995);
     assert_eq!(rig.ready(), [2]);
-    rig.pass(1);
+    rig.advance(1);
     assert_eq!(rig.ready(), [1, 2]);
-    let marks = rig.state.queue(QUEUE).unwrap().marks();
-    assert_eq!([1, 2].map(|at| marks.get(at).unwrap().failures), [0, 1]);
+    let states = rig.state.queue(QUEUE).unwrap().states();
+    assert_eq!([1, 2].map(|at| states.get(at).unwrap().failures), [0, 1]);
 }

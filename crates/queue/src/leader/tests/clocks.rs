@@ -1,131 +1,137 @@
 //! Times that run on under the next leader.
 
 use super::rig::{GETTER, QUEUE, Rig, SESSION};
-use crate::calls::{Age, Ask, Question, ToSession};
+use crate::calls::{QueueRequest, QueueRequestKind, ToSession, UnackedAge};
 use crate::testing::plain;
-use warren_model::{Level, Rules};
+use warren_model::{FeatureLevel, QueueSettings};
 
 fn expiring() -> Rig {
-    Rig::replicated(Rules {
+    Rig::replicated(QueueSettings {
         expires_ms: Some(10_000),
-        ..Rules::default()
+        ..QueueSettings::default()
     })
 }
 
-fn lives_for_ms(rig: &mut Rig) -> u64 {
+fn time_until_deletion_ms(rig: &mut Rig) -> u64 {
     let passed = (0..20_000).step_by(100).find(|_| {
-        rig.pass(100);
+        rig.advance(100);
         !rig.out.deletions.is_empty()
     });
     passed.unwrap()
 }
 
 #[test]
-fn a_queue_expires_however_often_its_leader_changes_and_an_outage_does_not_count() {
+fn idle_time_survives_leader_changes_and_excludes_outages() {
     let mut rig = expiring();
     for _ in 0..3 {
-        rig.pass(3010);
+        rig.advance(3010);
         rig.now.wall_ms += 3_600_000;
         rig.elect();
-        rig.gathered();
+        rig.finish_recovery();
     }
-    assert_eq!(lives_for_ms(&mut rig), 1000);
+    assert_eq!(time_until_deletion_ms(&mut rig), 1000);
 }
 
 #[test]
-fn a_use_is_answered_once_the_next_leader_would_know_of_it() {
+fn response_waits_until_idle_reset_is_applied() {
     let mut rig = expiring();
-    rig.pass(9500);
+    rig.advance(9500);
     rig.is_stalled = true;
-    assert!(rig.ask(Ask::Count).is_none());
+    assert!(rig.request(QueueRequestKind::Count).is_none());
     rig.commit();
-    assert_eq!(rig.answers.len(), 1);
+    assert_eq!(rig.responses.len(), 1);
     rig.elect();
-    rig.gathered();
-    assert_eq!(lives_for_ms(&mut rig), 10_000);
+    rig.finish_recovery();
+    assert_eq!(time_until_deletion_ms(&mut rig), 10_000);
 }
 
 #[test]
-fn before_level_4_the_log_has_no_unused_time() {
+fn idle_time_is_not_logged_before_feature_level_4() {
     let mut rig = expiring();
-    rig.now.level = Level(3);
-    assert_eq!((lives_for_ms(&mut rig), rig.around.log.len()), (10_000, 0));
+    rig.now.level = FeatureLevel(3);
+    assert_eq!(
+        (time_until_deletion_ms(&mut rig), rig.env.log.len()),
+        (10_000, 0)
+    );
 }
 
 #[test]
-fn a_consumer_times_out_by_the_age_that_its_session_tells() {
-    let mut rig = Rig::replicated(Rules {
+fn consumer_timeout_uses_reported_unacked_age() {
+    let mut rig = Rig::replicated(QueueSettings {
         consumer_timeout_ms: Some(1000),
-        ..Rules::default()
+        ..QueueSettings::default()
     });
     rig.consume(1, 0, 0);
     rig.publish([plain(1), plain(2)]);
     rig.elect();
     rig.reattach(1, Some(0), &[1, 2]);
-    let ages = [(1, 700), (2, 100), (3, 5000)].map(|(position, held_ms)| Age { position, held_ms });
-    rig.ask(Ask::Ages {
+    let ages = [(1, 700), (2, 100), (3, 5000)].map(|(position, unacked_ms)| UnackedAge {
+        position,
+        unacked_ms,
+    });
+    rig.request(QueueRequestKind::UnackedAges {
         consumer: 1,
         ages: ages.into(),
     });
-    rig.gathered();
-    rig.pass(300);
-    assert!(rig.others.is_empty());
-    rig.pass(1);
+    rig.finish_recovery();
+    rig.advance(300);
+    assert!(rig.other_events.is_empty());
+    rig.advance(1);
     assert!(
-        matches!(&rig.others[..], [ToSession::TimedOut { positions, .. }] if *positions == [1])
+        matches!(&rig.other_events[..], [ToSession::TimedOut { positions, .. }] if *positions == [1])
     );
 }
 
 #[test]
-fn a_get_does_not_wait_until_all_deadlines_are_read() {
-    let mut rig = Rig::replicated(Rules {
+fn get_does_not_wait_for_deadline_scan() {
+    let mut rig = Rig::replicated(QueueSettings {
         exact_expiry: true,
-        ..Rules::default()
+        ..QueueSettings::default()
     });
-    rig.publish((0..10_000).map(|number| plain(number).living(60_000)));
-    rig.publish([plain(10_000).living(50)]);
+    rig.publish((0..10_000).map(|number| plain(number).with_ttl(60_000)));
+    rig.publish([plain(10_000).with_ttl(50)]);
     rig.get();
-    rig.around.is_warm = true;
+    rig.env.is_warm = true;
     rig.elect();
-    let ask = Ask::Get {
+    let kind = QueueRequestKind::Get {
         consumer: GETTER,
         no_ack: false,
     };
-    rig.turn(|leader, turn| {
-        leader.reattached(SESSION.node, turn);
-        leader.ask(
-            Question {
+    rig.step(|leader, step| {
+        leader.node_reattached(SESSION.node, step);
+        leader.handle_request(
+            QueueRequest {
                 session: SESSION,
                 id: 0,
                 queue: QUEUE,
-                ask,
+                kind,
             },
-            turn,
+            step,
         );
     });
     assert_eq!(rig.delivered(), [(GETTER, 0)]);
-    rig.pass(51);
-    assert_eq!(rig.numbers().0.ready, 9999);
+    rig.advance(51);
+    assert_eq!(rig.stats().0.ready, 9999);
 }
 
 #[test]
-fn time_without_a_majority_does_not_count() {
+fn idle_time_excludes_time_without_quorum() {
     let mut rig = expiring();
-    rig.pass(3000);
-    rig.act(|leader, turn| leader.set_backed(false, turn));
-    rig.pass(60_000);
-    rig.act(|leader, turn| leader.set_backed(true, turn));
-    assert_eq!(lives_for_ms(&mut rig), 7000);
+    rig.advance(3000);
+    rig.act(|leader, step| leader.set_lease_valid(false, step));
+    rig.advance(60_000);
+    rig.act(|leader, step| leader.set_lease_valid(true, step));
+    assert_eq!(time_until_deletion_ms(&mut rig), 7000);
 }
 
 #[test]
-fn a_use_that_comes_too_late_is_not_answered_as_if_the_queue_stayed() {
+fn request_during_expiry_deletion_gets_not_found() {
     let mut rig = expiring();
-    lives_for_ms(&mut rig);
-    assert!(rig.ask(Ask::Count).is_none());
-    rig.act(|leader, turn| leader.deleted(QUEUE, turn));
+    time_until_deletion_ms(&mut rig);
+    assert!(rig.request(QueueRequestKind::Count).is_none());
+    rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
     assert!(matches!(
-        rig.answers[..],
-        [crate::calls::Answer::Refused { code: 404, .. }]
+        rig.responses[..],
+        [crate::calls::QueueResponse::Refused { code: 404, .. }]
     ));
 }

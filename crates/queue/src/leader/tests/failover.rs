@@ -1,27 +1,27 @@
 //! A shard leader's promises about batches, consumers and deletions when leaders change.
 
 use super::rig::{NODE, QUEUE, Rig, SESSION};
-use crate::calls::{Age, Answer, Ask};
-use crate::entry::{Op, Reader};
-use crate::leader::{Leader, Purpose};
+use crate::calls::{QueueRequestKind, QueueResponse, UnackedAge};
+use crate::entry::{EntryOp, EntryReader};
+use crate::leader::{DeletionReason, QueueLeader};
 use crate::testing::plain;
-use warren_model::{Level, QueueId, Rules, Settlement};
+use warren_model::{FeatureLevel, QueueId, QueueSettings, Settlement};
 
 fn with_messages(count: u64) -> Rig {
-    let mut rig = Rig::replicated(Rules::default());
+    let mut rig = Rig::replicated(QueueSettings::default());
     assert_eq!(rig.publish((1..=count).map(plain)), Some(vec![]));
     rig
 }
 
 fn flags(rig: &mut Rig) -> Vec<(u64, bool)> {
-    rig.got
+    rig.received
         .drain(..)
         .map(|got| (got.number, got.redelivered))
         .collect()
 }
 
-fn delete(if_empty: bool) -> Ask {
-    Ask::Delete {
+fn delete(if_empty: bool) -> QueueRequestKind {
+    QueueRequestKind::Delete {
         if_unused: false,
         if_empty,
         user: "u".into(),
@@ -30,7 +30,7 @@ fn delete(if_empty: bool) -> Ask {
 }
 
 #[test]
-fn a_batch_is_confirmed_when_it_is_applied_and_counts_once_and_in_its_turn() {
+fn batch_is_confirmed_after_apply_and_accepted_once_in_sequence() {
     let mut rig = with_messages(1);
     rig.is_stalled = true;
     assert_eq!(
@@ -38,7 +38,7 @@ fn a_batch_is_confirmed_when_it_is_applied_and_counts_once_and_in_its_turn() {
         (None, None)
     );
     rig.elect();
-    rig.gathered();
+    rig.finish_recovery();
     assert_eq!(rig.send(3), None, "the one before is missing");
     assert_eq!(
         [1, 2, 2, 3].map(|number| rig.send(number).is_some()),
@@ -48,31 +48,31 @@ fn a_batch_is_confirmed_when_it_is_applied_and_counts_once_and_in_its_turn() {
 }
 
 #[test]
-fn batches_of_sessions_that_are_over_are_passed_over() {
+fn batches_of_ended_sessions_are_ignored() {
     let mut rig = with_messages(1);
-    rig.act(|leader, turn| leader.session_gone(SESSION, turn));
+    rig.act(|leader, step| leader.session_gone(SESSION, step));
     rig.publish([plain(2)]);
-    assert_eq!(rig.around.log.len(), 1, "the log would not count it");
-    rig.act(|leader, turn| leader.incarnation_ended(NODE, SESSION.incarnation, turn));
+    assert_eq!(rig.env.log.len(), 1, "the log would not count it");
+    rig.act(|leader, step| leader.incarnation_ended(NODE, SESSION.incarnation, step));
     assert_eq!((rig.send(1), rig.state.sessions().count()), (None, 0));
     assert_eq!(rig.ready(), [1]);
 }
 
 #[test]
-fn a_new_leader_waits_for_consumers_and_flags_what_may_have_been_delivered() {
+fn new_leader_waits_for_consumers_and_flags_possible_redeliveries() {
     let mut rig = with_messages(4);
-    rig.around.is_warm = true;
+    rig.env.is_warm = true;
     rig.consume(1, 2, 0);
     assert_eq!(flags(&mut rig), [(1, false), (2, false)]);
     rig.elect();
     assert!(rig.reattach(2, Some(1), &[]).is_empty());
     assert_eq!(rig.reattach(1, Some(2), &[1, 2, 9]), [9]);
-    assert!(rig.ask(Ask::Count).is_none() && rig.got.is_empty());
-    rig.gathered();
+    assert!(rig.request(QueueRequestKind::Count).is_none() && rig.received.is_empty());
+    rig.finish_recovery();
     assert_eq!(flags(&mut rig), [(3, true)]);
     assert!(matches!(
-        rig.answers[..],
-        [Answer::Counts {
+        rig.responses[..],
+        [QueueResponse::Counts {
             messages: 1,
             consumers: 2
         }]
@@ -80,71 +80,72 @@ fn a_new_leader_waits_for_consumers_and_flags_what_may_have_been_delivered() {
 }
 
 #[test]
-fn a_message_that_a_consumer_names_twice_is_not_lost_to_it() {
+fn position_listed_twice_in_reattach_is_kept() {
     let mut rig = with_messages(1);
     rig.consume(1, 1, 0);
     assert!(rig.reattach(1, Some(1), &[1, 1]).is_empty());
 }
 
 #[test]
-fn a_node_that_never_answers_is_given_up() {
+fn recovery_times_out_for_node_that_never_reports() {
     let mut rig = with_messages(1);
     rig.elect();
     rig.consume(1, 0, 0);
-    rig.pass(5_999);
+    rig.advance(5_999);
     assert_eq!(flags(&mut rig), []);
-    rig.pass(1);
+    rig.advance(1);
     assert_eq!(flags(&mut rig), [(1, false)]);
 }
 
 #[test]
-fn the_earlier_leader_is_given_up_soon_only_if_its_link_is_silent() {
-    for (heard, is_unlinked, waits_ms) in [(0, false, 400), (0, true, 2_000), (1, false, 6_000)] {
+fn previous_leader_times_out_early_only_if_link_is_idle() {
+    for (activity, is_unlinked, waits_ms) in [(0, false, 400), (0, true, 2_000), (1, false, 6_000)]
+    {
         let mut rig = with_messages(1);
-        rig.around.led_before = true;
+        rig.env.was_leader = true;
         rig.elect();
-        (rig.around.heard, rig.around.is_unlinked) = (heard, is_unlinked);
+        (rig.env.activity, rig.env.is_unlinked) = (activity, is_unlinked);
         rig.consume(1, 0, 0);
-        rig.pass(waits_ms - 1);
+        rig.advance(waits_ms - 1);
         assert_eq!(flags(&mut rig), [], "{waits_ms}");
-        rig.pass(1);
+        rig.advance(1);
         assert_eq!(flags(&mut rig), [(1, false)], "{waits_ms}");
     }
 }
 
 #[test]
-fn nothing_is_delivered_before_the_log_says_so_or_without_a_majority() {
+fn delivery_requires_logged_use_and_valid_lease() {
     let mut rig = with_messages(2);
-    rig.around.is_warm = true;
+    rig.env.is_warm = true;
     rig.is_stalled = true;
     rig.consume(1, 1, 0);
-    assert!(rig.got.is_empty());
+    assert!(rig.received.is_empty());
     rig.commit();
-    let first = rig.got.remove(0);
-    rig.act(|leader, turn| leader.set_backed(false, turn));
+    let first = rig.received.remove(0);
+    rig.act(|leader, step| leader.set_lease_valid(false, step));
     rig.settle(&first, Settlement::Accept);
-    assert!(rig.got.is_empty());
-    rig.act(|leader, turn| leader.set_backed(true, turn));
+    assert!(rig.received.is_empty());
+    rig.act(|leader, step| leader.set_lease_valid(true, step));
     assert_eq!(rig.delivered(), [(1, 2)]);
 }
 
 #[test]
-fn a_question_has_no_effect_once_its_asker_has_given_up() {
+fn timed_out_request_has_no_effect() {
     let mut rig = with_messages(1);
-    rig.act(|leader, turn| leader.set_backed(false, turn));
-    rig.ask(Ask::Purge);
-    rig.pass(9_000);
+    rig.act(|leader, step| leader.set_lease_valid(false, step));
+    rig.request(QueueRequestKind::Purge);
+    rig.advance(9_000);
     rig.consume(1, 0, 0);
     rig.release(1);
-    rig.act(|leader, turn| leader.set_backed(true, turn));
+    rig.act(|leader, step| leader.set_lease_valid(true, step));
     assert_eq!(rig.ready(), [1]);
 }
 
 #[test]
-fn after_a_hand_over_only_what_was_delivered_is_flagged() {
+fn handover_flags_only_delivered_messages() {
     let mut rig = with_messages(2);
     rig.get();
-    rig.act(Leader::hand_over);
+    rig.act(QueueLeader::hand_over);
     assert!(rig.out.may_hand_over);
     rig.fail_over();
     rig.consume(1, 0, 0);
@@ -152,7 +153,7 @@ fn after_a_hand_over_only_what_was_delivered_is_flagged() {
 }
 
 #[test]
-fn a_settlement_counts_before_its_consumer_is_attached_again() {
+fn settlement_before_reattach_takes_effect() {
     let mut rig = with_messages(2);
     let first = rig.get().unwrap();
     rig.elect();
@@ -162,24 +163,24 @@ fn a_settlement_counts_before_its_consumer_is_attached_again() {
 }
 
 #[test]
-fn publishes_wait_for_the_end_of_a_deletion_which_counts_those_under_way() {
-    let mut rig = Rig::replicated(Rules::default());
+fn deletion_counts_in_flight_publishes_and_blocks_new_ones() {
+    let mut rig = Rig::replicated(QueueSettings::default());
     rig.is_stalled = true;
     rig.publish([plain(1)]);
     rig.is_stalled = false;
     assert!(matches!(
-        rig.ask(delete(true)),
-        Some(Answer::Refused { code: 406, .. })
+        rig.request(delete(true)),
+        Some(QueueResponse::Refused { code: 406, .. })
     ));
-    rig.ask(delete(false));
+    rig.request(delete(false));
     assert!(matches!(
-        rig.out.deletions[0].purpose,
-        Purpose::Asked { messages: 1, .. }
+        rig.out.deletions[0].reason,
+        DeletionReason::Requested { messages: 1, .. }
     ));
     assert_eq!(rig.publish([plain(2)]), None);
-    rig.act(|leader, turn| leader.not_deleted(QUEUE, false, turn));
+    rig.act(|leader, step| leader.deletion_failed(QUEUE, false, step));
     assert_eq!(rig.ready(), [1, 2]);
-    rig.act(|leader, turn| leader.deleted(QUEUE, turn));
+    rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
     assert_eq!(
         (rig.state.queues().count(), rig.leader.memory_bytes()),
         (0, 0)
@@ -187,14 +188,14 @@ fn publishes_wait_for_the_end_of_a_deletion_which_counts_those_under_way() {
 }
 
 #[test]
-fn a_session_that_uses_ever_new_queues_is_not_remembered_by_the_deleted_ones() {
+fn deleted_queues_are_pruned_from_session_list() {
     let mut rig = with_messages(1);
     rig.consume(1, 0, 0);
     for deleted in 100..10_000 {
-        rig.leader.note_use(SESSION, QueueId(deleted));
+        rig.leader.track_session_queue(SESSION, QueueId(deleted));
     }
     assert!(rig.leader.sessions[&SESSION].len() < 100);
-    rig.act(|leader, turn| leader.session_gone(SESSION, turn));
+    rig.act(|leader, step| leader.session_gone(SESSION, step));
     assert_eq!(
         rig.ready(),
         [1],
@@ -203,26 +204,26 @@ fn a_session_that_uses_ever_new_queues_is_not_remembered_by_the_deleted_ones() {
 }
 
 #[test]
-fn an_auto_delete_queue_goes_if_its_consumer_went_with_the_leader() {
-    for comes_back in [true, false] {
-        let mut rig = Rig::replicated(Rules::default());
-        rig.around.auto_delete = true;
+fn auto_delete_queue_is_deleted_if_consumer_does_not_reattach() {
+    for reattaches in [true, false] {
+        let mut rig = Rig::replicated(QueueSettings::default());
+        rig.env.auto_delete = true;
         rig.consume(1, 0, 0);
         rig.elect();
-        if comes_back {
+        if reattaches {
             rig.reattach(1, Some(0), &[]);
         }
-        rig.gathered();
-        assert_eq!(rig.out.deletions.is_empty(), comes_back);
+        rig.finish_recovery();
+        assert_eq!(rig.out.deletions.is_empty(), reattaches);
     }
 }
 
 #[test]
-fn before_level_3_nothing_is_written_that_older_nodes_cannot_read() {
-    let mut rig = Rig::replicated(Rules::default());
-    (rig.now.level, rig.now.table_is_current) = (Level(2), false);
-    rig.publish([plain(1).living(1), plain(2)]);
-    rig.pass(10);
+fn log_stays_readable_by_old_nodes_before_feature_level_3() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    (rig.now.level, rig.now.table_is_current) = (FeatureLevel(2), false);
+    rig.publish([plain(1).with_ttl(1), plain(2)]);
+    rig.advance(10);
     for settlement in [
         Settlement::Requeue,
         Settlement::Discard,
@@ -234,23 +235,29 @@ fn before_level_3_nothing_is_written_that_older_nodes_cannot_read() {
     rig.move_to_store();
     rig.fail_over();
     assert_eq!(rig.ready(), [2]);
-    for op in rig.around.log.iter().flat_map(|entry| Reader::new(entry)) {
+    for op in rig.env.log.iter().flat_map(|entry| EntryReader::new(entry)) {
         assert!(
             matches!(
                 op,
-                Ok(Op::Batch(_) | Op::Removed(_) | Op::Returned(..) | Op::DeliveredTo(..))
+                Ok(EntryOp::Batch(_)
+                    | EntryOp::Removed(_)
+                    | EntryOp::Returned(..)
+                    | EntryOp::DeliveredTo(..))
             ),
             "{op:?}"
         );
     }
-    assert_eq!(rig.state.queue(QUEUE).unwrap().encode(Level::NEWEST)[0], 1);
+    assert_eq!(
+        rig.state.queue(QUEUE).unwrap().encode(FeatureLevel::NEWEST)[0],
+        1
+    );
 }
 
 #[test]
-fn a_get_that_is_asked_twice_takes_one_message_unless_its_answer_may_be_lost() {
-    let mut rig = Rig::replicated(Rules::default());
+fn repeated_get_takes_one_message_unless_response_may_be_lost() {
+    let mut rig = Rig::replicated(QueueSettings::default());
     let again = |rig: &mut Rig| {
-        rig.questions -= 1;
+        rig.last_request_id -= 1;
         rig.get().map(|got| got.number)
     };
     assert!(rig.get().is_none());
@@ -258,54 +265,62 @@ fn a_get_that_is_asked_twice_takes_one_message_unless_its_answer_may_be_lost() {
     assert_eq!(again(&mut rig), None, "it has found the queue empty");
     assert_eq!(rig.get().map(|got| got.number), Some(1));
     assert_eq!(again(&mut rig), None);
-    rig.act(|leader, turn| leader.link_lost(NODE, turn));
+    rig.act(|leader, step| leader.link_lost(NODE, step));
     assert_eq!(again(&mut rig), Some(1));
     assert_eq!(rig.ready(), [2, 3]);
 }
 
 #[test]
-fn a_get_that_waits_is_void_when_its_getter_asks_the_next() {
+fn waiting_get_is_superseded_by_next_get() {
     let mut rig = with_messages(2);
-    rig.act(|leader, turn| leader.set_backed(false, turn));
+    rig.act(|leader, step| leader.set_lease_valid(false, step));
     assert!(rig.get().is_none() && rig.get().is_none());
-    rig.act(|leader, turn| leader.set_backed(true, turn));
+    rig.act(|leader, step| leader.set_lease_valid(true, step));
     assert_eq!(flags(&mut rig), [(1, false)]);
     assert_eq!(rig.ready(), [2]);
 }
 
 #[test]
-fn a_purge_that_may_be_meant_for_an_earlier_term_takes_nothing() {
+fn possibly_stale_purge_removes_nothing() {
     let mut rig = with_messages(2);
     rig.elect();
-    assert!(matches!(rig.ask(Ask::Purge), Some(Answer::NotHere)));
+    assert!(matches!(
+        rig.request(QueueRequestKind::Purge),
+        Some(QueueResponse::NotLeader)
+    ));
     assert!(rig.get().is_none());
-    rig.gathered();
+    rig.finish_recovery();
     assert_eq!(rig.ready(), [1, 2]);
-    assert!(matches!(rig.ask(Ask::Purge), Some(Answer::Counted(2))));
+    assert!(matches!(
+        rig.request(QueueRequestKind::Purge),
+        Some(QueueResponse::MessageCount(2))
+    ));
 }
 
 /// Consumers 1 and 2 claim the same message, and 2 got it last.
 #[test]
-fn of_two_claims_the_later_delivery_counts_in_any_order() {
+fn later_delivery_wins_claim_in_any_order() {
     for (first, second) in [(1, 2), (2, 1)] {
         for (first_aged, second_aged) in [(1, 2), (2, 1)] {
             let mut rig = with_messages(1);
-            rig.pass(10_000);
+            rig.advance(10_000);
             rig.elect();
             for consumer in [first, second] {
                 assert_eq!(rig.reattach(consumer, None, &[1]), Vec::<u64>::new());
             }
             for consumer in [first_aged, second_aged] {
-                let held_ms = if consumer == 1 { 7000 } else { 2000 };
-                let ages = vec![Age {
+                let unacked_ms = if consumer == 1 { 7000 } else { 2000 };
+                let ages = vec![UnackedAge {
                     position: 1,
-                    held_ms,
+                    unacked_ms,
                 }];
-                rig.ask(Ask::Ages { consumer, ages });
+                rig.request(QueueRequestKind::UnackedAges { consumer, ages });
             }
-            rig.answers.clear();
-            rig.gathered();
-            assert!(matches!(&rig.answers[..], [Answer::Attached { lost }] if *lost == [1]));
+            rig.responses.clear();
+            rig.finish_recovery();
+            assert!(
+                matches!(&rig.responses[..], [QueueResponse::Attached { lost }] if *lost == [1])
+            );
             rig.consume(3, 0, 0);
             rig.release(1);
             assert_eq!(rig.delivered(), [], "{first}, {first_aged}");
@@ -317,14 +332,14 @@ fn of_two_claims_the_later_delivery_counts_in_any_order() {
 }
 
 #[test]
-fn an_acknowledgement_counts_though_an_earlier_holder_has_claimed_the_message() {
+fn ack_takes_effect_despite_claim_by_earlier_consumer() {
     let mut rig = with_messages(1);
     rig.consume(2, 0, 0);
-    let got = rig.got.remove(0);
+    let got = rig.received.remove(0);
     rig.elect();
     rig.reattach(1, None, &[1]);
     rig.settle(&got, Settlement::Accept);
-    rig.gathered();
+    rig.finish_recovery();
     rig.consume(3, 0, 0);
     rig.release(1);
     assert_eq!(rig.delivered(), []);

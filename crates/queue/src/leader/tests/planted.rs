@@ -4,18 +4,18 @@ use std::process::Command;
 use warren_model::planted::{self, Bug};
 
 /// A bug is planted for a whole process, so each gets one of its own.
-const VARIABLE: &str = "WARREN_PLANTED_BUG";
+const MUTANT_ENV_VAR: &str = "WARREN_PLANTED_BUG";
 
-pub(super) fn plant() {
-    if let Ok(name) = std::env::var(VARIABLE) {
+pub(super) fn enable_mutant_from_env() {
+    if let Ok(name) = std::env::var(MUTANT_ENV_VAR) {
         planted::plant(&name).unwrap();
     }
 }
 
 #[test]
-fn each_planted_bug_fails_a_test() {
+fn each_mutant_fails_a_test() {
     use Bug::*;
-    let mut missed = vec![
+    let mut survivors = vec![
         AllConsumersActive,
         AnswersTooEarly,
         ConfirmBeforeCommit,
@@ -43,7 +43,7 @@ fn each_planted_bug_fails_a_test() {
         RetriesAtOnce,
         LostNodesNotAwaited,
     ];
-    missed.retain(|bug| {
+    survivors.retain(|mutant| {
         let mut tests = Command::new(std::env::current_exe().unwrap());
         tests
             .args([
@@ -51,8 +51,8 @@ fn each_planted_bug_fails_a_test() {
                 "leader::tests::rules",
                 "leader::tests::causes",
             ])
-            .env(VARIABLE, bug.name());
+            .env(MUTANT_ENV_VAR, mutant.name());
         tests.output().unwrap().status.success()
     });
-    assert_eq!(missed, []);
+    assert_eq!(survivors, []);
 }

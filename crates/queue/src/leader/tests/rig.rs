@@ -2,20 +2,23 @@
 
 use crate::calls::*;
 use crate::entry::record_at;
-use crate::index::{Index, Location};
-use crate::leader::{Definition, Gathering, Leader, Now, Output, Read, Source, Turn, World};
-use crate::mark::Reason;
-use crate::numbers::{Counts, Details};
+use crate::index::{ExtentLocation, QueueIndex};
+use crate::leader::{
+    ConsumerRecovery, DiskRead, LeaderEnv, LeaderOutput, QueueDefinition, QueueLeader,
+    RecordSource, StepContext, StepTime,
+};
+use crate::mark::DeathReason;
+use crate::numbers::{MessageCounts, QueueGauges};
 use crate::refusals::Refusals;
-use crate::shard::Shard;
-use crate::testing::{Draft, number_of};
-use crate::{DeadLetter, Fate, stored};
+use crate::shard::ShardState;
+use crate::testing::{TestMessage, number_of};
+use crate::{DeadLetter, DeadLetterOutcome, stored};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use warren_model::{
-    ConsumerId, Incarnation, Level, NodeId, QueueId, Rules, SessionId, Settlement, ShardId,
-    Subscription, Terms,
+    ConsumerId, ConsumerOptions, FeatureLevel, Incarnation, NodeId, QueueId, QueueSettings,
+    SessionId, Settlement, ShardId, Subscription,
 };
 
 pub(super) const QUEUE: QueueId = QueueId(7);
@@ -29,55 +32,55 @@ pub(super) const SESSION: SessionId = SessionId {
 pub(super) const GETTER: u32 = 99;
 
 #[derive(Default)]
-pub(super) struct Around {
-    pub(super) rules: Rules,
+pub(super) struct TestEnv {
+    pub(super) settings: QueueSettings,
     pub(super) auto_delete: bool,
     pub(super) log: Vec<Bytes>,
-    pub(super) led_before: bool,
-    pub(super) heard: u64,
+    pub(super) was_leader: bool,
+    pub(super) activity: u64,
     pub(super) is_unlinked: bool,
     /// All entries are in memory. Else none is, which is the longer way.
     pub(super) is_warm: bool,
-    pub(super) is_rotten: bool,
+    pub(super) is_corrupt: bool,
     store: BTreeMap<u64, Bytes>,
     /// Of entries and stored messages.
     pub(super) read_bytes: std::cell::Cell<usize>,
 }
 
-impl Around {
-    fn read(&self, source: Source) -> Option<Bytes> {
+impl TestEnv {
+    fn read(&self, source: RecordSource) -> Option<Bytes> {
         let read = match source {
-            Source::Entry(index) => self.log.get(index as usize),
-            Source::Stored(_, position) => self.store.get(&position),
+            RecordSource::Entry(index) => self.log.get(index as usize),
+            RecordSource::Stored(_, position) => self.store.get(&position),
         };
-        let read = read.filter(|_| !self.is_rotten);
+        let read = read.filter(|_| !self.is_corrupt);
         self.read_bytes
             .update(|sum| sum + read.map_or(0, Bytes::len));
         read.cloned()
     }
 }
 
-impl World for Around {
-    fn definition(&self, queue: QueueId) -> Option<Definition> {
-        (queue == QUEUE).then(|| Definition {
+impl LeaderEnv for TestEnv {
+    fn definition(&self, queue: QueueId) -> Option<QueueDefinition> {
+        (queue == QUEUE).then(|| QueueDefinition {
             vhost: "/".into(),
             name: "q".into(),
             auto_delete: self.auto_delete,
-            rules: self.rules.clone().into(),
+            settings: self.settings.clone().into(),
         })
     }
 
-    fn recent(&self, index: u64) -> Option<&Bytes> {
+    fn recent_entry(&self, index: u64) -> Option<&Bytes> {
         self.log.get(index as usize).filter(|_| self.is_warm)
     }
 
-    fn heard(&self, _: NodeId) -> Option<u64> {
-        (!self.is_unlinked).then_some(self.heard)
+    fn peer_activity(&self, _: NodeId) -> Option<u64> {
+        (!self.is_unlinked).then_some(self.activity)
     }
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Got {
+pub(super) struct Received {
     pub(super) consumer: u32,
     pub(super) position: u64,
     pub(super) redelivered: bool,
@@ -87,26 +90,26 @@ pub(super) struct Got {
 
 #[derive(Default)]
 pub(super) struct Rig {
-    pub(super) around: Around,
-    pub(super) now: Now,
-    pub(super) out: Output,
-    pub(super) state: Shard,
-    pub(super) leader: Leader,
+    pub(super) env: TestEnv,
+    pub(super) now: StepTime,
+    pub(super) out: LeaderOutput,
+    pub(super) state: ShardState,
+    pub(super) leader: QueueLeader,
     /// Proposed entries wait for [`Rig::commit`].
     pub(super) is_stalled: bool,
     proposed: VecDeque<Bytes>,
     /// A read waits for [`Rig::read`].
     pub(super) has_slow_disk: bool,
-    wanted: Option<Read>,
+    pending_read: Option<DiskRead>,
     pub(super) reads: usize,
     wake: Option<Duration>,
     pub(super) batches: Vec<ShardBatch>,
     /// Refused items, by batch.
     pub(super) outcomes: BTreeMap<u64, Vec<u32>>,
-    pub(super) answers: Vec<Answer>,
-    pub(super) questions: u64,
-    pub(super) got: Vec<Got>,
-    pub(super) others: Vec<ToSession>,
+    pub(super) responses: Vec<QueueResponse>,
+    pub(super) last_request_id: u64,
+    pub(super) received: Vec<Received>,
+    pub(super) other_events: Vec<ToSession>,
 }
 
 pub(super) fn prefetch(prefetch: u32) -> Subscription {
@@ -114,73 +117,79 @@ pub(super) fn prefetch(prefetch: u32) -> Subscription {
         no_ack: false,
         exclusive: false,
         prefetch,
-        by_leave: false,
+        needs_permits: false,
     }
 }
 
 impl Rig {
-    pub(super) fn in_memory(rules: Rules) -> Self {
+    pub(super) fn in_memory(settings: QueueSettings) -> Self {
         #[cfg(feature = "planted-bugs")]
-        super::planted::plant();
+        super::planted::enable_mutant_from_env();
         let mut rig = Self::default();
-        rig.around.rules = rules;
-        rig.now = Now {
+        rig.env.settings = settings;
+        rig.now = StepTime {
             wall_ms: 1_000_000,
-            level: Level::NEWEST,
+            level: FeatureLevel::NEWEST,
             table_is_current: true,
             ..rig.now
         };
-        rig.act(|leader, turn| leader.review(QUEUE, turn));
+        rig.act(|leader, step| leader.refresh_queue(QUEUE, step));
         rig
     }
 
-    pub(super) fn replicated(rules: Rules) -> Self {
-        let mut rig = Self::in_memory(rules);
+    pub(super) fn replicated(settings: QueueSettings) -> Self {
+        let mut rig = Self::in_memory(settings);
         rig.elect();
-        rig.gathered();
+        rig.finish_recovery();
         rig
     }
 
-    pub(super) fn both(rules: &Rules) -> [Self; 2] {
+    pub(super) fn both(settings: &QueueSettings) -> [Self; 2] {
         [
-            Self::in_memory(rules.clone()),
-            Self::replicated(rules.clone()),
+            Self::in_memory(settings.clone()),
+            Self::replicated(settings.clone()),
         ]
     }
 
     /// One turn with this call.
-    pub(super) fn turn<R>(&mut self, call: impl FnOnce(&mut Leader, &mut Turn<'_>) -> R) -> R {
-        let mut turn = Turn {
+    pub(super) fn step<R>(
+        &mut self,
+        call: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>) -> R,
+    ) -> R {
+        let mut step = StepContext {
             now: self.now,
             state: &self.state,
-            world: &self.around,
+            env: &self.env,
             out: &mut self.out,
         };
-        let result = call(&mut self.leader, &mut turn);
+        let result = call(&mut self.leader, &mut step);
         self.wake = self
             .leader
-            .end_turn(&mut turn)
-            .map(|after| self.now.steady + after);
-        self.wanted = self.wanted.take().or(self.leader.next_read(&turn));
+            .end_iteration(&mut step)
+            .map(|after| self.now.monotonic + after);
+        self.pending_read = self.pending_read.take().or(self.leader.next_read(&step));
         self.proposed.extend(std::iter::from_fn(|| {
-            self.leader.next_entry(self.now.steady)
+            self.leader.next_entry(self.now.monotonic)
         }));
         for event in self.out.outbox.take().into_values().flatten() {
-            self.hear(event);
+            self.record_event(event);
         }
         result
     }
 
     /// The same, and all that follows at once.
-    pub(super) fn act<R>(&mut self, call: impl FnOnce(&mut Leader, &mut Turn<'_>) -> R) -> R {
-        let result = self.turn(call);
+    pub(super) fn act<R>(
+        &mut self,
+        call: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>) -> R,
+    ) -> R {
+        let result = self.step(call);
         for _ in 0..10_000 {
             if !self.is_stalled && !self.proposed.is_empty() {
                 self.commit();
-            } else if !self.has_slow_disk && self.wanted.is_some() {
+            } else if !self.has_slow_disk && self.pending_read.is_some() {
                 self.read();
-            } else if self.wake.is_some_and(|wake| wake <= self.now.steady) {
-                self.turn(|_, _| ());
+            } else if self.wake.is_some_and(|wake| wake <= self.now.monotonic) {
+                self.step(|_, _| ());
             } else {
                 return result;
             }
@@ -188,11 +197,11 @@ impl Rig {
         panic!("the leader never rests");
     }
 
-    fn hear(&mut self, event: ToSession) {
+    fn record_event(&mut self, event: ToSession) {
         match event {
             ToSession::Deliveries(deliveries)
-            | ToSession::Answer {
-                answer: Answer::Got { deliveries, .. },
+            | ToSession::Response {
+                response: QueueResponse::GetOk { deliveries, .. },
                 ..
             } => {
                 for DeliveryItem {
@@ -206,7 +215,7 @@ impl Rig {
                 {
                     let record = deliveries.blocks[block as usize]
                         .slice(offset as usize..(offset + len) as usize);
-                    self.got.push(Got {
+                    self.received.push(Received {
                         consumer,
                         position,
                         redelivered,
@@ -215,27 +224,27 @@ impl Rig {
                     });
                 }
             }
-            ToSession::Answer { answer, .. } => self.answers.push(answer),
+            ToSession::Response { response, .. } => self.responses.push(response),
             ToSession::Published {
                 number, refused, ..
             } => drop(self.outcomes.insert(number, refused)),
-            ToSession::AskLeave { .. }
-            | ToSession::GiveBack { .. }
+            ToSession::RequestPermits { .. }
+            | ToSession::ReturnPermits { .. }
             | ToSession::Cancelled { .. }
             | ToSession::Activity { .. }
-            | ToSession::TimedOut { .. } => self.others.push(event),
+            | ToSession::TimedOut { .. } => self.other_events.push(event),
         }
     }
 
     /// Applies the oldest entry under way.
     pub(super) fn commit(&mut self) {
         let (entry, mut effects) = (self.proposed.pop_front().unwrap(), Vec::new());
-        let index = self.around.log.len() as u64;
-        self.around.log.push(entry.clone());
+        let index = self.env.log.len() as u64;
+        self.env.log.push(entry.clone());
         self.state
             .apply(index, &entry, &mut |effect| effects.push(effect))
             .unwrap();
-        self.turn(|leader, turn| leader.applied((leader.term(), &entry), &effects, turn));
+        self.step(|leader, step| leader.handle_applied((leader.term(), &entry), &effects, step));
     }
 
     /// Performs the read that is under way.
@@ -245,20 +254,20 @@ impl Rig {
 
     /// Performs the read that is under way, and lets something happen before its contents come.
     pub(super) fn read_while(&mut self, meanwhile: impl FnOnce(&mut Self)) {
-        let wanted = self.wanted.take().unwrap();
-        let contents = wanted.perform(|source| self.around.read(source));
+        let wanted = self.pending_read.take().unwrap();
+        let result = wanted.perform(|source| self.env.read(source));
         self.reads += 1;
         meanwhile(self);
-        self.turn(|leader, turn| leader.take_in(&contents, turn));
+        self.step(|leader, step| leader.complete_read(&result, step));
     }
 
     /// Time passes. The leader gets the turns that it has asked for, and no others.
-    pub(super) fn pass(&mut self, ms: u64) {
-        let end = self.now.steady + Duration::from_millis(ms);
+    pub(super) fn advance(&mut self, ms: u64) {
+        let end = self.now.monotonic + Duration::from_millis(ms);
         loop {
             let wake = self.wake.filter(|wake| *wake <= end);
-            self.now.wall_ms += (wake.unwrap_or(end) - self.now.steady).as_millis() as u64;
-            self.now.steady = wake.unwrap_or(end);
+            self.now.wall_ms += (wake.unwrap_or(end) - self.now.monotonic).as_millis() as u64;
+            self.now.monotonic = wake.unwrap_or(end);
             if wake.is_none() {
                 return;
             }
@@ -269,38 +278,40 @@ impl Rig {
     /// The leader is lost with all that is not committed. Its successor has read the state from
     /// disk.
     pub(super) fn elect(&mut self) {
-        let queues = self
-            .state
-            .queues()
-            .map(|(id, index)| (id, Index::decode(&index.encode(Level::NEWEST)).unwrap()));
+        let queues = self.state.queues().map(|(id, index)| {
+            (
+                id,
+                QueueIndex::decode(&index.encode(FeatureLevel::NEWEST)).unwrap(),
+            )
+        });
         let refusals = Refusals::decode(&self.state.refusals().encode()).unwrap();
-        self.state = Shard::restore(
+        self.state = ShardState::restore(
             queues,
             self.state.sessions(),
             refusals,
             self.state.applied(),
         );
-        (self.proposed, self.wanted, self.out, self.is_stalled) = Default::default();
+        (self.proposed, self.pending_read, self.out, self.is_stalled) = Default::default();
         let term = (ShardId(0), self.leader.term() + 1);
-        let earlier = self.around.led_before.then_some((NODE, self.around.heard));
-        let gathering = Gathering::new([NODE].into(), earlier, self.now.steady);
-        self.leader = Leader::of_shard(term, &self.state, gathering);
-        self.act(|leader, turn| {
-            leader.set_backed(true, turn);
-            leader.review(QUEUE, turn);
+        let previous_leader = self.env.was_leader.then_some((NODE, self.env.activity));
+        let recovery = ConsumerRecovery::new([NODE].into(), previous_leader, self.now.monotonic);
+        self.leader = QueueLeader::for_shard(term, &self.state, recovery);
+        self.act(|leader, step| {
+            leader.set_lease_valid(true, step);
+            leader.refresh_queue(QUEUE, step);
         });
     }
 
-    pub(super) fn gathered(&mut self) {
-        self.act(|leader, turn| leader.reattached(NODE, turn));
+    pub(super) fn finish_recovery(&mut self) {
+        self.act(|leader, step| leader.node_reattached(NODE, step));
     }
 
     /// Another leader takes over from one that has proposed everything, if the queue is replicated.
     pub(super) fn fail_over(&mut self) {
-        self.pass(5);
+        self.advance(5);
         if self.leader.term() > 0 {
             self.elect();
-            self.gathered();
+            self.finish_recovery();
         }
     }
 
@@ -311,7 +322,7 @@ impl Rig {
             index.moved_to_store(u64::MAX);
         }
         for extent in moved {
-            let Location::Entry {
+            let ExtentLocation::Entry {
                 index,
                 items_at,
                 block_at,
@@ -319,35 +330,39 @@ impl Rig {
             else {
                 continue;
             };
-            let entry = &self.around.log[index as usize];
-            for n in (0..extent.count).filter(|n| extent.has(*n)) {
+            let entry = &self.env.log[index as usize];
+            for n in (0..extent.count).filter(|n| extent.is_live(*n)) {
                 let (start, len) = record_at(entry, items_at, block_at, n).unwrap();
                 let value = stored::value(
                     entry.slice(start as usize..(start + len) as usize),
-                    extent.traits.arrived_ms,
+                    extent.summary.arrived_ms,
                 );
-                self.around.store.insert(extent.first + u64::from(n), value);
+                self.env.store.insert(extent.first + u64::from(n), value);
             }
         }
     }
 
-    pub(super) fn set_rules(&mut self, rules: Rules) {
-        self.around.rules = rules;
-        self.act(|leader, turn| leader.review(QUEUE, turn));
+    pub(super) fn set_settings(&mut self, settings: QueueSettings) {
+        self.env.settings = settings;
+        self.act(|leader, step| leader.refresh_queue(QUEUE, step));
     }
 
     /// Publishes one batch. Returns its refused items, if it has an outcome.
-    pub(super) fn publish(&mut self, drafts: impl IntoIterator<Item = Draft>) -> Option<Vec<u32>> {
+    pub(super) fn publish(
+        &mut self,
+        messages: impl IntoIterator<Item = TestMessage>,
+    ) -> Option<Vec<u32>> {
         let (mut block, mut items) = (Vec::new(), Vec::new());
-        for draft in drafts {
+        for message in messages {
             // A queue that was upgraded has both forms.
-            let is_long = self.now.level >= Level::LONG_HEADS && draft.number % 2 == 0;
-            let record = if is_long {
-                draft.long_record()
+            let is_extended =
+                self.now.level >= FeatureLevel::HEADER_EXTENSIONS && message.number % 2 == 0;
+            let record = if is_extended {
+                message.extended_record()
             } else {
-                draft.record()
+                message.record()
             };
-            items.push(Item {
+            items.push(PublishItem {
                 queue: QUEUE,
                 offset: block.len() as u32,
                 len: record.len() as u32,
@@ -357,8 +372,8 @@ impl Rig {
         self.batch(items, block.into(), Vec::new())
     }
 
-    pub(super) fn settle(&mut self, got: &Got, settlement: Settlement) {
-        let settled = Settled {
+    pub(super) fn settle(&mut self, got: &Received, settlement: Settlement) {
+        let settled = SettlementItem {
             queue: QUEUE,
             consumer: got.consumer,
             position: got.position,
@@ -367,7 +382,12 @@ impl Rig {
         self.batch(Vec::new(), Bytes::new(), vec![settled]);
     }
 
-    fn batch(&mut self, items: Vec<Item>, block: Bytes, settled: Vec<Settled>) -> Option<Vec<u32>> {
+    fn batch(
+        &mut self,
+        items: Vec<PublishItem>,
+        block: Bytes,
+        settled: Vec<SettlementItem>,
+    ) -> Option<Vec<u32>> {
         let number = self.batches.len() as u64 + 1;
         self.batches.push(ShardBatch {
             shard: ShardId(0),
@@ -384,9 +404,9 @@ impl Rig {
     pub(super) fn send(&mut self, number: u64) -> Option<Vec<u32>> {
         let batch = self.batches[number as usize - 1].clone();
         self.outcomes.remove(&number);
-        self.act(|leader, turn| {
+        self.act(|leader, step| {
             if leader.term() > 0 {
-                return leader.shard_batch(batch, turn);
+                return leader.handle_shard_batch(batch, step);
             }
             let ShardBatch {
                 session,
@@ -395,48 +415,48 @@ impl Rig {
                 block,
                 ..
             } = batch;
-            leader.settle(session, &settled, turn);
+            leader.settle(session, &settled, step);
             leader.publish(
-                &Batch {
+                &PublishBatch {
                     session,
                     number,
                     items,
                     block,
                 },
-                turn,
+                step,
             );
         });
         self.outcomes.get(&number).cloned()
     }
 
-    pub(super) fn ask(&mut self, ask: Ask) -> Option<Answer> {
-        self.questions += 1;
-        let question = Question {
+    pub(super) fn request(&mut self, kind: QueueRequestKind) -> Option<QueueResponse> {
+        self.last_request_id += 1;
+        let request = QueueRequest {
             session: SESSION,
-            id: self.questions,
+            id: self.last_request_id,
             queue: QUEUE,
-            ask,
+            kind,
         };
-        self.answers.clear();
-        self.act(|leader, turn| leader.ask(question, turn));
-        self.answers.pop()
+        self.responses.clear();
+        self.act(|leader, step| leader.handle_request(request, step));
+        self.responses.pop()
     }
 
-    pub(super) fn operate(&mut self, operation: Operation) -> Option<Answer> {
-        self.ask(Ask::Operate(operation.into()))
+    pub(super) fn operate(&mut self, operation: QueueOperation) -> Option<QueueResponse> {
+        self.request(QueueRequestKind::Admin(operation.into()))
     }
 
-    pub(super) fn look(&mut self, shelf: Shelf) -> Vec<Found> {
-        let mut all: Vec<Found> = Vec::new();
+    pub(super) fn browse(&mut self, set: MessageSet) -> Vec<BrowsedMessage> {
+        let mut all: Vec<BrowsedMessage> = Vec::new();
         loop {
-            let behind = all.last().map(|found| found.cursor);
-            let look = Operation::Look {
-                shelf,
-                behind,
+            let after = all.last().map(|found| found.cursor);
+            let browse = QueueOperation::Browse {
+                set,
+                after,
                 before: u64::MAX,
                 count: 7,
             };
-            let Some(Answer::Found { messages, .. }) = self.operate(look) else {
+            let Some(QueueResponse::Browsed { messages, .. }) = self.operate(browse) else {
                 panic!("no answer")
             };
             if messages.is_empty() {
@@ -448,29 +468,29 @@ impl Rig {
 
     /// The numbers of the ready messages, in their order.
     pub(super) fn ready(&mut self) -> Vec<u64> {
-        self.look(Shelf::Ready)
+        self.browse(MessageSet::Ready)
             .iter()
             .map(|found| number_of(&found.record))
             .collect()
     }
 
-    pub(super) fn get(&mut self) -> Option<Got> {
-        self.ask(Ask::Get {
+    pub(super) fn get(&mut self) -> Option<Received> {
+        self.request(QueueRequestKind::Get {
             consumer: GETTER,
             no_ack: false,
         });
-        self.got.pop_if(|got| got.consumer == GETTER)
+        self.received.pop_if(|got| got.consumer == GETTER)
     }
 
     pub(super) fn consume(&mut self, consumer: u32, limit: u32, priority: i32) {
-        self.ask(Ask::Terms {
+        self.request(QueueRequestKind::ConsumerOptions {
             consumer,
-            terms: Terms {
+            options: ConsumerOptions {
                 priority,
-                ..Terms::default()
+                ..ConsumerOptions::default()
             },
         });
-        self.ask(Ask::Consume {
+        self.request(QueueRequestKind::Consume {
             consumer,
             subscription: prefetch(limit),
             tag: Vec::new(),
@@ -481,14 +501,14 @@ impl Rig {
         &mut self,
         consumer: u32,
         limit: Option<u32>,
-        holds: &[u64],
+        unacked: &[u64],
     ) -> Vec<u64> {
-        let ask = Ask::Reattach {
+        let kind = QueueRequestKind::Reattach {
             consumer,
             subscription: limit.map(prefetch),
-            holds: holds.to_vec(),
+            unacked: unacked.to_vec(),
         };
-        let Some(Answer::Attached { lost }) = self.ask(ask) else {
+        let Some(QueueResponse::Attached { lost }) = self.request(kind) else {
             panic!("not attached")
         };
         lost
@@ -499,48 +519,48 @@ impl Rig {
             session: SESSION,
             number,
         };
-        self.act(|leader, turn| {
-            leader.call(
-                &ConsumerCall {
+        self.act(|leader, step| {
+            leader.handle_control(
+                &ConsumerControl {
                     consumer,
                     queue: QUEUE,
-                    call: Call::Release,
+                    action: ControlAction::Release,
                 },
-                turn,
+                step,
             )
         });
     }
 
     /// Consumer and number of the deliveries since this was last asked.
     pub(super) fn delivered(&mut self) -> Vec<(u32, u64)> {
-        self.got
+        self.received
             .drain(..)
             .map(|got| (got.consumer, got.number))
             .collect()
     }
 
     /// Takes the dead letters that were sent, and tells the leader this fate of each.
-    pub(super) fn forward(&mut self, fate: Fate) -> Vec<(u64, Reason)> {
+    pub(super) fn forward(&mut self, outcome: DeadLetterOutcome) -> Vec<(u64, DeathReason)> {
         let letters: Vec<DeadLetter> = self
             .out
             .dead_letters
             .drain(..)
             .flat_map(|sent| sent.letters)
             .collect();
-        let fates: Vec<_> = letters
+        let outcomes: Vec<_> = letters
             .iter()
-            .map(|letter| (letter.position, fate))
+            .map(|letter| (letter.position, outcome))
             .collect();
-        self.act(|leader, turn| leader.forwarded(QUEUE, &fates, turn));
+        self.act(|leader, step| leader.complete_dead_letters(QUEUE, &outcomes, step));
         letters
             .iter()
             .map(|letter| (number_of(&letter.record), letter.reason))
             .collect()
     }
 
-    pub(super) fn numbers(&mut self) -> (Counts, Details) {
+    pub(super) fn stats(&mut self) -> (MessageCounts, QueueGauges) {
         let (counts, stats) = self
-            .act(|leader, turn| leader.numbers(QUEUE, turn))
+            .act(|leader, step| leader.queue_stats(QUEUE, step))
             .unwrap_or_default();
         (counts, stats.details)
     }

@@ -1,15 +1,15 @@
 //! Work that goes on or waits while a read is under way, and reads that bring nothing.
 
 use super::rig::{GETTER, NODE, QUEUE, Rig, SESSION, prefetch};
-use crate::Fate;
-use crate::calls::{Answer, Ask, Call, ConsumerCall};
-use crate::leader::Source;
+use crate::DeadLetterOutcome;
+use crate::calls::{ConsumerControl, ControlAction, QueueRequestKind, QueueResponse};
+use crate::leader::RecordSource;
 use crate::testing::plain;
-use warren_model::rules::{DeadLetters, Overflow};
-use warren_model::{ConsumerId, Rules, Settlement, Subscription};
+use warren_model::rules::{DeadLetterTarget, Overflow};
+use warren_model::{ConsumerId, QueueSettings, Settlement, Subscription};
 
-fn slow(rules: Rules, numbers: impl IntoIterator<Item = u64>) -> Rig {
-    let mut rig = Rig::replicated(rules);
+fn slow(settings: QueueSettings, numbers: impl IntoIterator<Item = u64>) -> Rig {
+    let mut rig = Rig::replicated(settings);
     rig.has_slow_disk = true;
     rig.publish(numbers.into_iter().map(plain));
     rig
@@ -21,28 +21,31 @@ fn catch_up(rig: &mut Rig) {
 }
 
 #[test]
-fn publishes_and_counts_go_on_while_a_consumer_waits_for_the_disk() {
-    let mut rig = slow(Rules::default(), [1, 2]);
+fn publishes_and_counts_proceed_during_disk_read() {
+    let mut rig = slow(QueueSettings::default(), [1, 2]);
     rig.consume(1, 0, 0);
     assert_eq!(rig.publish([plain(3)]), Some(vec![]));
-    let count = rig.ask(Ask::Count);
-    assert!(matches!(count, Some(Answer::Counts { messages: 3, .. })));
-    assert_eq!((rig.delivered(), rig.around.read_bytes.get()), (vec![], 0));
+    let count = rig.request(QueueRequestKind::Count);
+    assert!(matches!(
+        count,
+        Some(QueueResponse::Counts { messages: 3, .. })
+    ));
+    assert_eq!((rig.delivered(), rig.env.read_bytes.get()), (vec![], 0));
     catch_up(&mut rig);
     assert_eq!(rig.delivered(), [(1, 1), (1, 2), (1, 3)]);
 }
 
 #[test]
-fn a_get_is_served_before_a_consumer_that_takes_all_that_is_read() {
-    let mut rig = slow(Rules::default(), 1..100);
+fn get_is_not_starved_by_consumer_after_read() {
+    let mut rig = slow(QueueSettings::default(), 1..100);
     rig.consume(1, 0, 0);
-    assert!(rig.get().is_none() && rig.answers.is_empty());
+    assert!(rig.get().is_none() && rig.responses.is_empty());
     rig.read();
     assert_eq!(rig.delivered(), [(GETTER, 1)]);
 }
 
 #[test]
-fn a_new_consumer_gets_nothing_that_the_limit_is_about_to_drop() {
+fn new_consumer_does_not_receive_messages_over_length_limit() {
     let mut rig = slow(limited(2), 1..=5);
     rig.consume(1, 0, 0);
     catch_up(&mut rig);
@@ -50,13 +53,13 @@ fn a_new_consumer_gets_nothing_that_the_limit_is_about_to_drop() {
 }
 
 #[test]
-fn a_new_leader_refuses_by_bytes_only_when_it_has_counted_them() {
-    let rules = Rules {
+fn new_leader_enforces_byte_limit_only_after_recount() {
+    let settings = QueueSettings {
         bytes_max: Some(11),
         overflow: Overflow::RejectPublish,
-        ..Rules::default()
+        ..QueueSettings::default()
     };
-    let mut rig = Rig::replicated(rules);
+    let mut rig = Rig::replicated(settings);
     rig.publish([1_000_000_000, 1].map(plain));
     let long = rig.get().unwrap();
     rig.settle(&long, Settlement::Accept);
@@ -69,20 +72,20 @@ fn a_new_leader_refuses_by_bytes_only_when_it_has_counted_them() {
 }
 
 #[test]
-fn a_message_that_is_purged_while_it_is_read_is_neither_delivered_nor_kept() {
-    let mut rig = slow(Rules::default(), [1]);
+fn message_purged_during_read_is_discarded() {
+    let mut rig = slow(QueueSettings::default(), [1]);
     rig.consume(1, 0, 0);
-    rig.read_while(|rig| drop(rig.ask(Ask::Purge)));
+    rig.read_while(|rig| drop(rig.request(QueueRequestKind::Purge)));
     assert_eq!((rig.delivered(), rig.leader.memory_bytes()), (vec![], 0));
 }
 
 #[test]
-fn a_message_that_moves_to_the_store_while_it_is_read_is_found_there() {
-    let mut rig = slow(Rules::default(), [1]);
+fn message_moved_to_store_during_read_is_delivered() {
+    let mut rig = slow(QueueSettings::default(), [1]);
     rig.consume(1, 0, 0);
-    rig.around.is_rotten = true;
+    rig.env.is_corrupt = true;
     rig.read_while(Rig::move_to_store);
-    rig.around.is_rotten = false;
+    rig.env.is_corrupt = false;
     catch_up(&mut rig);
     assert_eq!(
         (rig.delivered(), rig.out.unreadable),
@@ -91,69 +94,69 @@ fn a_message_that_moves_to_the_store_while_it_is_read_is_found_there() {
 }
 
 #[test]
-fn an_unreadable_message_is_told_of_and_tried_again_after_a_pause() {
-    let mut rig = Rig::replicated(Rules::default());
+fn unreadable_message_is_reported_and_retried() {
+    let mut rig = Rig::replicated(QueueSettings::default());
     rig.publish([plain(1)]);
-    rig.around.is_rotten = true;
+    rig.env.is_corrupt = true;
     assert!(rig.get().is_none() && rig.get().is_none());
-    assert_eq!(rig.out.unreadable, [Source::Entry(0)]);
-    rig.around.is_rotten = false;
-    rig.pass(1000);
+    assert_eq!(rig.out.unreadable, [RecordSource::Entry(0)]);
+    rig.env.is_corrupt = false;
+    rig.advance(1000);
     assert_eq!(rig.get().unwrap().number, 1);
 }
 
 #[test]
-fn a_deleted_queue_keeps_its_index_until_its_last_dead_letters_are_read() {
-    let rules = Rules {
-        dead_letters: Some(DeadLetters::default()),
-        ..Rules::default()
+fn deleted_queue_keeps_index_until_dead_letters_are_read() {
+    let settings = QueueSettings {
+        dead_letters: Some(DeadLetterTarget::default()),
+        ..QueueSettings::default()
     };
-    let mut rig = Rig::replicated(rules);
+    let mut rig = Rig::replicated(settings);
     rig.publish([plain(1)]);
     let got = rig.get().unwrap();
-    rig.pass(2000);
+    rig.advance(2000);
     rig.has_slow_disk = true;
     rig.settle(&got, Settlement::Discard);
     for _ in 0..2 {
-        rig.act(|leader, turn| leader.deleted(QUEUE, turn));
+        rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
     }
     assert!(rig.out.dead_letters.is_empty() && rig.state.queue(QUEUE).is_some());
     catch_up(&mut rig);
-    assert_eq!(rig.forward(Fate::Taken).len(), 1);
+    assert_eq!(rig.forward(DeadLetterOutcome::Confirmed).len(), 1);
     assert!(rig.state.queue(QUEUE).is_none());
 }
 
 #[test]
-fn the_age_of_a_stored_message_is_its_neighbours_until_it_is_read() {
-    let mut rig = Rig::replicated(Rules::default());
+fn stored_message_age_is_estimated_until_read() {
+    let mut rig = Rig::replicated(QueueSettings::default());
     rig.publish([plain(1)]);
-    rig.pass(5000);
+    rig.advance(5000);
     rig.publish([plain(2)]);
     rig.move_to_store();
     rig.get().unwrap();
-    rig.pass(2000);
-    assert_eq!(rig.numbers().1.oldest_age_ms, 7000);
-    rig.pass(2000);
-    assert_eq!(rig.numbers().1.oldest_age_ms, 4000);
+    rig.advance(2000);
+    assert_eq!(rig.stats().1.oldest_age_ms, 7000);
+    rig.advance(2000);
+    assert_eq!(rig.stats().1.oldest_age_ms, 4000);
 }
 
-fn limited(length_max: u64) -> Rules {
-    Rules {
+fn limited(length_max: u64) -> QueueSettings {
+    QueueSettings {
         length_max: Some(length_max),
-        ..Rules::default()
+        ..QueueSettings::default()
     }
 }
 
 #[test]
-fn a_count_does_not_wait_for_a_disk_that_takes_long() {
+fn count_does_not_wait_for_slow_disk() {
     let mut rig = slow(limited(2), 1..=5);
-    assert!(rig.ask(Ask::Count).is_none());
-    rig.pass(100);
-    assert!(matches!(rig.answers[..], [Answer::Counts { .. }]));
+    assert!(rig.request(QueueRequestKind::Count).is_none());
+    rig.advance(100);
+    assert!(matches!(rig.responses[..], [QueueResponse::Counts { .. }]));
 }
 
 #[test]
-fn publishers_do_not_outrun_the_reads_of_what_is_dropped() {
+fn publishers_are_blocked_while_drop_head_waits_for_disk() {
     let mut rig = slow(limited(2), 0..10_000);
     assert_eq!(rig.publish((0..10_000).map(plain)), Some(vec![]));
     assert_eq!(rig.publish([plain(7)]), None);
@@ -162,112 +165,117 @@ fn publishers_do_not_outrun_the_reads_of_what_is_dropped() {
 }
 
 #[test]
-fn a_queue_does_not_expire_before_its_expired_messages_are_read() {
-    let rules = Rules {
+fn queue_expiry_waits_for_expired_messages_to_be_read() {
+    let settings = QueueSettings {
         message_ttl_ms: Some(100),
         expires_ms: Some(100),
-        dead_letters: Some(DeadLetters::default()),
-        ..Rules::default()
+        dead_letters: Some(DeadLetterTarget::default()),
+        ..QueueSettings::default()
     };
-    let mut rig = slow(rules, [1]);
-    rig.pass(5000);
+    let mut rig = slow(settings, [1]);
+    rig.advance(5000);
     assert!(rig.out.deletions.is_empty());
     catch_up(&mut rig);
-    assert_eq!(rig.forward(Fate::Taken).len(), 1);
+    assert_eq!(rig.forward(DeadLetterOutcome::Confirmed).len(), 1);
 }
 
 #[test]
-fn a_get_that_is_repeated_over_a_new_link_waits_for_its_message() {
-    let mut rig = Rig::replicated(Rules::default());
+fn get_repeated_over_new_link_waits_for_read() {
+    let mut rig = Rig::replicated(QueueSettings::default());
     rig.publish([plain(1)]);
     rig.get().unwrap();
-    rig.act(|leader, turn| leader.link_lost(NODE, turn));
-    rig.pass(1500);
+    rig.act(|leader, step| leader.link_lost(NODE, step));
+    rig.advance(1500);
     assert_eq!(rig.get().map(|got| got.number), Some(1));
 }
 
 /// Adds a consumer that needs leave. Returns the call that gives it leave for one message.
-fn consume_by_leave(rig: &mut Rig) -> ConsumerCall {
+fn consume_with_permits(rig: &mut Rig) -> ConsumerControl {
     let subscription = Subscription {
-        by_leave: true,
+        needs_permits: true,
         ..prefetch(0)
     };
-    rig.ask(Ask::Consume {
+    rig.request(QueueRequestKind::Consume {
         consumer: 1,
         subscription,
         tag: Vec::new(),
     });
-    ConsumerCall {
+    ConsumerControl {
         consumer: ConsumerId {
             session: SESSION,
             number: 1,
         },
         queue: QUEUE,
-        call: Call::Grant(1),
+        action: ControlAction::GrantPermits(1),
     }
 }
 
 #[test]
-fn leave_is_asked_for_again_only_when_the_record_is_there() {
-    let mut rig = slow(Rules::default(), [1]);
-    let grant = consume_by_leave(&mut rig);
-    rig.others.clear();
-    rig.act(|leader, turn| leader.call(&grant, turn));
-    assert_eq!(rig.others.len(), 1, "given back: {:?}", rig.others);
+fn permits_are_requested_again_only_after_read() {
+    let mut rig = slow(QueueSettings::default(), [1]);
+    let grant = consume_with_permits(&mut rig);
+    rig.other_events.clear();
+    rig.act(|leader, step| leader.handle_control(&grant, step));
+    assert_eq!(
+        rig.other_events.len(),
+        1,
+        "given back: {:?}",
+        rig.other_events
+    );
     catch_up(&mut rig);
-    rig.act(|leader, turn| leader.call(&grant, turn));
+    rig.act(|leader, step| leader.handle_control(&grant, step));
     assert_eq!(rig.delivered(), [(1, 1)]);
 }
 
 #[test]
-fn a_message_that_comes_back_with_an_estimate_is_the_only_one_to_be_read() {
-    let rules = Rules {
+fn requeue_with_estimated_size_reads_only_that_message() {
+    let settings = QueueSettings {
         bytes_max: Some(100_000),
-        ..Rules::default()
+        ..QueueSettings::default()
     };
-    let mut rig = Rig::replicated(rules);
+    let mut rig = Rig::replicated(settings);
     rig.publish([1_000_000_000].into_iter().chain([1; 1000]).map(plain));
     let (long, short) = (rig.get().unwrap(), rig.get().unwrap());
     rig.settle(&short, Settlement::Accept);
-    rig.pass(5);
+    rig.advance(5);
     rig.move_to_store();
     rig.elect();
     rig.reattach(GETTER, None, &[long.position]);
-    rig.gathered();
-    rig.pass(2000);
+    rig.finish_recovery();
+    rig.advance(2000);
     rig.reads = 0;
     rig.settle(&long, Settlement::Requeue);
-    assert_eq!((rig.numbers().1.ready_bytes, rig.reads), (1009, 1));
+    assert_eq!((rig.stats().1.ready_bytes, rig.reads), (1009, 1));
 }
 
 #[test]
-fn a_time_to_live_of_zero_lasts_until_a_channel_has_given_leave() {
-    let rules = Rules {
+fn zero_ttl_message_survives_until_permit_is_granted() {
+    let settings = QueueSettings {
         message_ttl_ms: Some(0),
-        ..Rules::default()
+        ..QueueSettings::default()
     };
-    for mut rig in Rig::both(&rules) {
-        let grant = consume_by_leave(&mut rig);
+    for mut rig in Rig::both(&settings) {
+        let grant = consume_with_permits(&mut rig);
         rig.publish([plain(1), plain(2)]);
-        rig.pass(10);
-        rig.act(|leader, turn| leader.call(&grant, turn));
+        rig.advance(10);
+        rig.act(|leader, step| leader.handle_control(&grant, step));
         assert_eq!(rig.delivered(), [(1, 1)]);
-        rig.pass(50);
+        rig.advance(50);
         assert_eq!(rig.ready(), [0; 0], "the channel is full");
     }
 }
 
 #[test]
-fn an_exact_deadline_outlasts_the_coming_of_a_consumer_that_needs_leave() {
-    let rules = Rules {
+fn exact_expiry_still_fires_after_permit_consumer_attaches() {
+    let settings = QueueSettings {
         exact_expiry: true,
-        ..Rules::default()
+        ..QueueSettings::default()
     };
-    for mut rig in Rig::both(&rules) {
-        rig.publish([plain(1), plain(2).living(20)]);
-        consume_by_leave(&mut rig);
-        rig.pass(30);
-        rig.pass(30);
+    for mut rig in Rig::both(&settings) {
+        rig.publish([plain(1), plain(2).with_ttl(20)]);
+        consume_with_permits(&mut rig);
+        rig.advance(30);
+        rig.advance(30);
         assert_eq!(rig.ready(), [1]);
     }
 }

@@ -8,109 +8,112 @@ use crate::output;
 
 /// Where a column comes from.
 #[derive(Debug, Clone, Copy)]
-pub enum Source {
+pub enum ColumnSource {
     /// The field of that name.
-    Same,
+    SameName,
     /// Another field.
     Field(&'static str),
     /// Always this.
-    Always(&'static str),
+    Constant(&'static str),
     /// Tags in brackets, as rabbitmqctl writes them where it writes no JSON.
     Tags,
     /// It has no equivalent; what there is instead.
-    Nothing(&'static str),
+    Unsupported(&'static str),
 }
 
-use Source::{Always, Field, Nothing, Same, Tags};
+use ColumnSource::{Constant, Field, SameName, Tags, Unsupported};
 
 /// One of rabbitmqctl's lists.
 pub struct Listing {
     /// The columns shown if none are asked for.
-    pub usual: &'static [&'static str],
-    known: &'static [(&'static str, Source)],
+    pub default_columns: &'static [&'static str],
+    mappings: &'static [(&'static str, ColumnSource)],
 }
 
-const MIRRORS: Source =
-    Nothing("no queue is mirrored; `quorum_status QUEUE` shows a queue's replicas");
-const NOT_COUNTED: Source = Nothing("it is not counted");
+const MIRRORS: ColumnSource =
+    Unsupported("no queue is mirrored; `quorum_status QUEUE` shows a queue's replicas");
+const NOT_COUNTED: ColumnSource = Unsupported("it is not counted");
 
 /// `list_queues`.
 pub const QUEUES: Listing = Listing {
-    usual: &["name", "messages"],
-    known: &[
-        ("name", Same),
-        ("vhost", Same),
-        ("type", Same),
-        ("durable", Same),
-        ("auto_delete", Same),
-        ("exclusive", Same),
-        ("arguments", Same),
-        ("policy", Same),
-        ("operator_policy", Same),
-        ("effective_policy_definition", Same),
-        ("state", Same),
-        ("node", Same),
-        ("messages_ready", Same),
-        ("messages_unacknowledged", Same),
-        ("messages", Same),
-        ("message_bytes", Same),
-        ("message_stats", Same),
-        ("consumers", Same),
+    default_columns: &["name", "messages"],
+    mappings: &[
+        ("name", SameName),
+        ("vhost", SameName),
+        ("type", SameName),
+        ("durable", SameName),
+        ("auto_delete", SameName),
+        ("exclusive", SameName),
+        ("arguments", SameName),
+        ("policy", SameName),
+        ("operator_policy", SameName),
+        ("effective_policy_definition", SameName),
+        ("state", SameName),
+        ("node", SameName),
+        ("messages_ready", SameName),
+        ("messages_unacknowledged", SameName),
+        ("messages", SameName),
+        ("message_bytes", SameName),
+        ("message_stats", SameName),
+        ("consumers", SameName),
         ("leader", Field("node")),
         ("pid", Field("node")),
-        ("members", Same),
-        ("online", Same),
+        ("members", SameName),
+        ("online", SameName),
         ("slave_pids", MIRRORS),
         ("synchronised_slave_pids", MIRRORS),
         ("mirror_pids", MIRRORS),
         ("synchronised_mirror_pids", MIRRORS),
-        ("memory", Same),
-        ("owner_pid", Nothing("`connection list` shows connections")),
+        ("memory", SameName),
+        (
+            "owner_pid",
+            Unsupported("`connection list` shows connections"),
+        ),
         (
             "exclusive_consumer_pid",
-            Nothing("`list_consumers` shows consumers"),
+            Unsupported("`list_consumers` shows consumers"),
         ),
         (
             "exclusive_consumer_tag",
-            Nothing("`list_consumers` shows consumers"),
+            Unsupported("`list_consumers` shows consumers"),
         ),
         ("messages_ready_ram", NOT_COUNTED),
         ("messages_unacknowledged_ram", NOT_COUNTED),
         ("messages_ram", NOT_COUNTED),
         ("messages_persistent", NOT_COUNTED),
-        ("message_bytes_ready", Same),
-        ("message_bytes_unacknowledged", Same),
+        ("message_bytes_ready", SameName),
+        ("message_bytes_unacknowledged", SameName),
         ("message_bytes_ram", NOT_COUNTED),
-        ("message_bytes_persistent", Same),
+        ("message_bytes_persistent", SameName),
         ("head_message_timestamp", NOT_COUNTED),
         ("disk_reads", NOT_COUNTED),
         ("disk_writes", NOT_COUNTED),
-        ("consumer_utilisation", Same),
-        ("consumer_capacity", Same),
+        ("consumer_utilisation", SameName),
+        ("consumer_capacity", SameName),
     ],
 };
 
 /// `list_exchanges`.
 pub const EXCHANGES: Listing = Listing {
-    usual: &["name", "type"],
-    known: &[
-        ("name", Same),
-        ("vhost", Same),
-        ("type", Same),
-        ("durable", Same),
-        ("auto_delete", Same),
-        ("internal", Same),
-        ("arguments", Same),
-        ("policy", Same),
-        ("operator_policy", Same),
-        ("effective_policy_definition", Same),
-        ("message_stats", Same),
+    default_columns: &["name", "type"],
+    mappings: &[
+        ("name", SameName),
+        ("vhost", SameName),
+        ("type", SameName),
+        ("durable", SameName),
+        ("auto_delete", SameName),
+        ("internal", SameName),
+        ("arguments", SameName),
+        ("policy", SameName),
+        ("operator_policy", SameName),
+        ("effective_policy_definition", SameName),
+        ("message_stats", SameName),
     ],
 };
 
 /// `list_bindings`.
 pub const BINDINGS: Listing = Listing {
-    usual: &[
+    default_columns: &[
         "source_name",
         "source_kind",
         "destination_name",
@@ -118,99 +121,99 @@ pub const BINDINGS: Listing = Listing {
         "routing_key",
         "arguments",
     ],
-    known: &[
+    mappings: &[
         ("source_name", Field("source")),
-        ("source_kind", Always("exchange")),
+        ("source_kind", Constant("exchange")),
         ("destination_name", Field("destination")),
         ("destination_kind", Field("destination_type")),
-        ("routing_key", Same),
-        ("arguments", Same),
-        ("vhost", Same),
-        ("source", Same),
-        ("destination", Same),
-        ("destination_type", Same),
-        ("properties_key", Same),
+        ("routing_key", SameName),
+        ("arguments", SameName),
+        ("vhost", SameName),
+        ("source", SameName),
+        ("destination", SameName),
+        ("destination_type", SameName),
+        ("properties_key", SameName),
     ],
 };
 
 /// `list_connections`.
 pub const CONNECTIONS: Listing = Listing {
-    usual: &["user", "peer_host", "peer_port", "state"],
-    known: &[
+    default_columns: &["user", "peer_host", "peer_port", "state"],
+    mappings: &[
         ("pid", Field("name")),
-        ("name", Same),
-        ("user_provided_name", Same),
-        ("node", Same),
-        ("type", Same),
-        ("host", Same),
-        ("port", Same),
-        ("peer_host", Same),
-        ("peer_port", Same),
-        ("protocol", Same),
-        ("auth_mechanism", Same),
-        ("user", Same),
-        ("user_who_performed_action", Same),
-        ("vhost", Same),
-        ("timeout", Same),
-        ("frame_max", Same),
-        ("channel_max", Same),
-        ("channels", Same),
-        ("client_properties", Same),
-        ("connected_at", Same),
-        ("state", Same),
-        ("ssl", Same),
-        ("ssl_protocol", Same),
-        ("ssl_cipher", Same),
-        ("ssl_key_exchange", Same),
-        ("ssl_hash", Same),
-        ("peer_cert_subject", Same),
-        ("peer_cert_issuer", Same),
-        ("peer_cert_validity", Same),
-        ("recv_oct", Same),
-        ("recv_oct_details", Same),
-        ("recv_cnt", Same),
-        ("send_oct", Same),
-        ("send_oct_details", Same),
-        ("send_cnt", Same),
-        ("send_pend", Same),
+        ("name", SameName),
+        ("user_provided_name", SameName),
+        ("node", SameName),
+        ("type", SameName),
+        ("host", SameName),
+        ("port", SameName),
+        ("peer_host", SameName),
+        ("peer_port", SameName),
+        ("protocol", SameName),
+        ("auth_mechanism", SameName),
+        ("user", SameName),
+        ("user_who_performed_action", SameName),
+        ("vhost", SameName),
+        ("timeout", SameName),
+        ("frame_max", SameName),
+        ("channel_max", SameName),
+        ("channels", SameName),
+        ("client_properties", SameName),
+        ("connected_at", SameName),
+        ("state", SameName),
+        ("ssl", SameName),
+        ("ssl_protocol", SameName),
+        ("ssl_cipher", SameName),
+        ("ssl_key_exchange", SameName),
+        ("ssl_hash", SameName),
+        ("peer_cert_subject", SameName),
+        ("peer_cert_issuer", SameName),
+        ("peer_cert_validity", SameName),
+        ("recv_oct", SameName),
+        ("recv_oct_details", SameName),
+        ("recv_cnt", SameName),
+        ("send_oct", SameName),
+        ("send_oct_details", SameName),
+        ("send_cnt", SameName),
+        ("send_pend", SameName),
         (
             "garbage_collection",
-            Nothing("Warren has no garbage collector"),
+            Unsupported("Warren has no garbage collector"),
         ),
-        ("reductions", Nothing("there are no Erlang processes")),
+        ("reductions", Unsupported("there are no Erlang processes")),
     ],
 };
 
 /// `list_channels`.
 pub const CHANNELS: Listing = Listing {
-    usual: &["pid", "user", "consumer_count", "messages_unacknowledged"],
-    known: &[
+    default_columns: &["pid", "user", "consumer_count", "messages_unacknowledged"],
+    mappings: &[
         ("pid", Field("name")),
         ("connection", Field("connection_details.name")),
-        ("name", Same),
-        ("number", Same),
-        ("node", Same),
-        ("user", Same),
-        ("vhost", Same),
-        ("state", Same),
-        ("transactional", Same),
-        ("confirm", Same),
-        ("consumer_count", Same),
-        ("messages_unacknowledged", Same),
-        ("messages_uncommitted", Same),
-        ("acks_uncommitted", Same),
-        ("messages_unconfirmed", Same),
-        ("prefetch_count", Same),
-        ("global_prefetch_count", Same),
-        ("message_stats", Same),
-        ("connection_details", Same),
-        ("reductions", Nothing("there are no Erlang processes")),
+        ("name", SameName),
+        ("number", SameName),
+        ("node", SameName),
+        ("user", SameName),
+        ("vhost", SameName),
+        ("state", SameName),
+        ("transactional", SameName),
+        ("confirm", SameName),
+        ("consumer_count", SameName),
+        ("messages_unacknowledged", SameName),
+        ("messages_uncommitted", SameName),
+        ("acks_uncommitted", SameName),
+        ("messages_unconfirmed", SameName),
+        ("prefetch_count", SameName),
+        ("global_prefetch_count", SameName),
+        ("message_stats", SameName),
+        ("connection_details", SameName),
+        ("reductions", Unsupported("there are no Erlang processes")),
     ],
 };
 
 /// `list_consumers`.
 pub const CONSUMERS: Listing = Listing {
-    usual: &[
+    default_columns: &[
         "queue_name",
         "channel_pid",
         "consumer_tag",
@@ -219,69 +222,69 @@ pub const CONSUMERS: Listing = Listing {
         "active",
         "arguments",
     ],
-    known: &[
+    mappings: &[
         ("queue_name", Field("queue.name")),
         ("channel_pid", Field("channel_details.name")),
-        ("consumer_tag", Same),
-        ("ack_required", Same),
-        ("prefetch_count", Same),
-        ("active", Same),
-        ("activity_status", Same),
-        ("exclusive", Same),
-        ("arguments", Same),
-        ("queue", Same),
-        ("channel_details", Same),
+        ("consumer_tag", SameName),
+        ("ack_required", SameName),
+        ("prefetch_count", SameName),
+        ("active", SameName),
+        ("activity_status", SameName),
+        ("exclusive", SameName),
+        ("arguments", SameName),
+        ("queue", SameName),
+        ("channel_details", SameName),
     ],
 };
 
 /// `list_vhosts`.
 pub const VHOSTS: Listing = Listing {
-    usual: &["name"],
-    known: &[
-        ("name", Same),
-        ("tracing", Same),
-        ("description", Same),
+    default_columns: &["name"],
+    mappings: &[
+        ("name", SameName),
+        ("tracing", SameName),
+        ("description", SameName),
         ("tags", Tags),
-        ("default_queue_type", Same),
-        ("protected_from_deletion", Same),
-        ("metadata", Same),
-        ("cluster_state", Same),
+        ("default_queue_type", SameName),
+        ("protected_from_deletion", SameName),
+        ("metadata", SameName),
+        ("cluster_state", SameName),
     ],
 };
 
 /// `list_users`.
 pub const USERS: Listing = Listing {
-    usual: &["user", "tags"],
-    known: &[("user", Field("name")), ("tags", Tags)],
+    default_columns: &["user", "tags"],
+    mappings: &[("user", Field("name")), ("tags", Tags)],
 };
 
 /// `list_permissions`.
 pub const PERMISSIONS: Listing = Listing {
-    usual: &["user", "configure", "write", "read"],
-    known: &[],
+    default_columns: &["user", "configure", "write", "read"],
+    mappings: &[],
 };
 
 /// `list_user_permissions`.
 pub const USER_PERMISSIONS: Listing = Listing {
-    usual: &["vhost", "configure", "write", "read"],
-    known: &[],
+    default_columns: &["vhost", "configure", "write", "read"],
+    mappings: &[],
 };
 
 /// `list_topic_permissions`.
 pub const TOPIC_PERMISSIONS: Listing = Listing {
-    usual: &["user", "exchange", "write", "read"],
-    known: &[],
+    default_columns: &["user", "exchange", "write", "read"],
+    mappings: &[],
 };
 
 /// `list_user_topic_permissions`.
 pub const USER_TOPIC_PERMISSIONS: Listing = Listing {
-    usual: &["vhost", "exchange", "write", "read"],
-    known: &[],
+    default_columns: &["vhost", "exchange", "write", "read"],
+    mappings: &[],
 };
 
 /// `list_policies` and `list_operator_policies`.
 pub const POLICIES: Listing = Listing {
-    usual: &[
+    default_columns: &[
         "vhost",
         "name",
         "pattern",
@@ -289,41 +292,41 @@ pub const POLICIES: Listing = Listing {
         "definition",
         "priority",
     ],
-    known: &[],
+    mappings: &[],
 };
 
 /// `list_parameters`.
 pub const PARAMETERS: Listing = Listing {
-    usual: &["component", "name", "value"],
-    known: &[],
+    default_columns: &["component", "name", "value"],
+    mappings: &[],
 };
 
 /// `list_global_parameters`.
 pub const GLOBAL_PARAMETERS: Listing = Listing {
-    usual: &["name", "value"],
-    known: &[],
+    default_columns: &["name", "value"],
+    mappings: &[],
 };
 
 /// `list_vhost_limits`.
 pub const VHOST_LIMITS: Listing = Listing {
-    usual: &["vhost", "limits"],
-    known: &[("limits", Field("value"))],
+    default_columns: &["vhost", "limits"],
+    mappings: &[("limits", Field("value"))],
 };
 
 /// `list_user_limits`.
 pub const USER_LIMITS: Listing = Listing {
-    usual: &["user", "limits"],
-    known: &[("limits", Field("value"))],
+    default_columns: &["user", "limits"],
+    mappings: &[("limits", Field("value"))],
 };
 
 /// `list_feature_flags`.
 pub const FEATURE_FLAGS: Listing = Listing {
-    usual: &["name", "state"],
-    known: &[],
+    default_columns: &["name", "state"],
+    mappings: &[],
 };
 
 /// The fields that the rows of a list may have, even if none has them now; of the lists that are empty or lack fields now and then.
-pub fn fields(path: &str) -> Vec<&'static str> {
+pub fn api_fields(path: &str) -> Vec<&'static str> {
     let lists = [
         ("queues", &QUEUES),
         ("exchanges", &EXCHANGES),
@@ -332,36 +335,39 @@ pub fn fields(path: &str) -> Vec<&'static str> {
         ("channels", &CHANNELS),
         ("consumers", &CONSUMERS),
     ];
-    let of = lists
+    let matching = lists
         .iter()
         .filter(|(kind, _)| path.split('/').any(|part| part == *kind));
-    let known = of.flat_map(|(_, listing)| listing.known);
-    let same = known.filter(|(_, source)| matches!(source, Same));
-    same.map(|(name, _)| *name).collect()
+    let mappings = matching.flat_map(|(_, listing)| listing.mappings);
+    let unrenamed = mappings.filter(|(_, source)| matches!(source, SameName));
+    unrenamed.map(|(name, _)| *name).collect()
 }
 
 impl Listing {
-    fn source(&self, column: &str, rows: &[Value]) -> Result<Source, Failure> {
-        let known = self.known.iter().find(|(name, _)| *name == column);
-        if let Some((_, source)) = known {
+    fn source(&self, column: &str, rows: &[Value]) -> Result<ColumnSource, Failure> {
+        let mapping = self.mappings.iter().find(|(name, _)| *name == column);
+        if let Some((_, source)) = mapping {
             return match source {
-                Nothing(instead) => Err(Failure::Usage(format!(
-                    "there is no '{column}' in Warren: {instead}"
+                Unsupported(alternative) => Err(Failure::Usage(format!(
+                    "there is no '{column}' in Warren: {alternative}"
                 ))),
-                Same | Field(_) | Always(_) | Tags => Ok(*source),
+                SameName | Field(_) | Constant(_) | Tags => Ok(*source),
             };
         }
-        let usable = self.known.iter().filter(|(_, s)| !matches!(s, Nothing(_)));
+        let usable = self
+            .mappings
+            .iter()
+            .filter(|(_, s)| !matches!(s, Unsupported(_)));
         let names: Vec<&str> = usable
             .map(|(name, _)| *name)
-            .chain(self.usual.iter().copied())
+            .chain(self.default_columns.iter().copied())
             .collect();
-        listing::known_column(column, rows, &names)?;
-        Ok(Same)
+        listing::validate_column(column, rows, &names)?;
+        Ok(SameName)
     }
 
     /// Rows that have these columns by these names. `plain`: for people, and not for JSON.
-    pub fn rows(
+    pub fn project_rows(
         &self,
         columns: &[&str],
         rows: &[Value],
@@ -375,12 +381,12 @@ impl Listing {
             let fields = sources.iter().map(|(column, source)| {
                 let found = |path: &str| output::field(row, path).cloned().unwrap_or_default();
                 let value = match source {
-                    Same => found(column),
+                    SameName => found(column),
                     Field(path) => found(path),
-                    Always(text) => Value::from(*text),
+                    Constant(text) => Value::from(*text),
                     Tags if plain => bracketed(&found(column)),
                     Tags => found(column),
-                    Nothing(_) => Value::Null,
+                    Unsupported(_) => Value::Null,
                 };
                 ((*column).to_owned(), value)
             });
@@ -409,9 +415,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_have_rabbitmqctls_names() {
+    fn rows_use_rabbitmqctl_column_names() {
         let binding = json!({"source": "", "destination": "q", "destination_type": "queue", "routing_key": "q", "arguments": {}});
-        let shown = BINDINGS.rows(BINDINGS.usual, &[binding], true).unwrap();
+        let shown = BINDINGS
+            .project_rows(BINDINGS.default_columns, &[binding], true)
+            .unwrap();
         assert_eq!(
             shown,
             [
@@ -421,7 +429,7 @@ mod tests {
         let user = json!({"name": "a", "tags": ["x", "y"]});
         let shown = |plain| {
             USERS
-                .rows(USERS.usual, std::slice::from_ref(&user), plain)
+                .project_rows(USERS.default_columns, std::slice::from_ref(&user), plain)
                 .unwrap()[0]["tags"]
                 .clone()
         };
@@ -432,12 +440,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_told_with_what_there_is() {
-        let why = |listing: &Listing, column: &str| {
-            listing.rows(&[column], &[], true).unwrap_err().to_string()
+    fn unsupported_column_suggests_alternative() {
+        let error_for = |listing: &Listing, column: &str| {
+            listing
+                .project_rows(&[column], &[], true)
+                .unwrap_err()
+                .to_string()
         };
-        assert!(why(&QUEUES, "slave_pids").contains("quorum_status"));
-        assert!(why(&QUEUES, "mesages").contains("did you mean 'messages'?"));
-        assert!(QUEUES.rows(&["policy"], &[], true).is_ok());
+        assert!(error_for(&QUEUES, "slave_pids").contains("quorum_status"));
+        assert!(error_for(&QUEUES, "mesages").contains("did you mean 'messages'?"));
+        assert!(QUEUES.project_rows(&["policy"], &[], true).is_ok());
     }
 }

@@ -40,7 +40,7 @@ pub enum Command {
     ListPermissions(Vhost),
     /// List a user's permissions, as rabbitmqctl does.
     #[command(after_help = "Example: warrenctl list_user_permissions alice")]
-    ListUserPermissions(Name),
+    ListUserPermissions(NameArg),
     /// Make a user; without a password, it is asked for, or read from standard input.
     #[command(after_help = "Example: warrenctl add_user alice < secret.txt")]
     AddUser(NewUser),
@@ -69,7 +69,7 @@ pub enum Command {
     UpdateVhostMetadata(vhost::Declare),
     /// Delete a virtual host.
     #[command(after_help = "Example: warrenctl delete_vhost shop")]
-    DeleteVhost(Name),
+    DeleteVhost(NameArg),
     /// Set what a user may do.
     #[command(after_help = "Example: warrenctl set_permissions -p shop alice '.*' '.*' '.*'")]
     SetPermissions(Permissions),
@@ -78,13 +78,13 @@ pub enum Command {
     SetPermissionsGlobally(GlobalPermissions),
     /// Take a user's permissions away.
     #[command(after_help = "Example: warrenctl clear_permissions -p shop alice")]
-    ClearPermissions(UserInVhost),
+    ClearPermissions(NameInVhost),
     /// List the topic permissions in a virtual host.
     #[command(after_help = "Example: warrenctl list_topic_permissions -p /")]
     ListTopicPermissions(Vhost),
     /// List a user's topic permissions.
     #[command(after_help = "Example: warrenctl list_user_topic_permissions alice")]
-    ListUserTopicPermissions(Name),
+    ListUserTopicPermissions(NameArg),
     /// Set the routing keys that a user may publish and bind with.
     #[command(after_help = "Example: warrenctl set_topic_permissions -p / alice events '^a' '.*'")]
     SetTopicPermissions(TopicPermissions),
@@ -101,7 +101,7 @@ pub enum Command {
     SetPolicy(SetPolicy),
     /// Take a policy away.
     #[command(after_help = "Example: warrenctl clear_policy -p / lost")]
-    ClearPolicy(UserInVhost),
+    ClearPolicy(NameInVhost),
     /// List operator policies.
     #[command(after_help = "Example: warrenctl list_operator_policies -p /")]
     ListOperatorPolicies(Vhost),
@@ -112,7 +112,7 @@ pub enum Command {
     SetOperatorPolicy(SetPolicy),
     /// Take an operator policy away.
     #[command(after_help = "Example: warrenctl clear_operator_policy -p / short")]
-    ClearOperatorPolicy(UserInVhost),
+    ClearOperatorPolicy(NameInVhost),
     /// List the limits of a virtual host, or of all.
     #[command(after_help = "Example: warrenctl list_vhost_limits --global")]
     ListVhostLimits(VhostLimits),
@@ -154,7 +154,7 @@ pub enum Command {
     SetGlobalParameter(parameter::Set),
     /// Take a global parameter away.
     #[command(after_help = "Example: warrenctl clear_global_parameter owner")]
-    ClearGlobalParameter(Name),
+    ClearGlobalParameter(NameArg),
     /// Take all messages out of a queue.
     #[command(after_help = "Example: warrenctl purge_queue -p / orders")]
     PurgeQueue(QueueInVhost),
@@ -192,16 +192,16 @@ pub enum Command {
     AwaitOnlineNodes(Count),
     /// Take a node that is down out of the cluster for good.
     #[command(after_help = "Example: warrenctl forget_cluster_node node3")]
-    ForgetClusterNode(Name),
+    ForgetClusterNode(NameArg),
     /// List feature flags, of which there are none.
     #[command(after_help = "Example: warrenctl list_feature_flags")]
     ListFeatureFlags,
     /// Enable a feature flag; there is nothing to do for it.
     #[command(after_help = "Example: warrenctl enable_feature_flag all")]
-    EnableFeatureFlag(Name),
+    EnableFeatureFlag(NameArg),
     /// Give the cluster another name.
     #[command(after_help = "Example: warrenctl set_cluster_name shop")]
-    SetClusterName(Name),
+    SetClusterName(NameArg),
     /// Set the memory that messages may take on a node, until it is started again; 0 blocks all
     /// publishers.
     #[command(after_help = "Example: warrenctl set_vm_memory_high_watermark absolute 2GiB")]
@@ -211,7 +211,7 @@ pub enum Command {
     SetDiskFreeLimit(Watermark),
     /// Say how a node joins instead.
     #[command(after_help = "Example: warrenctl join_cluster rabbit@node1")]
-    JoinCluster(Unheard),
+    JoinCluster(IgnoredArgs),
     /// Say how a node is stopped instead.
     #[command(after_help = "Example: warrenctl stop_app")]
     StopApp,
@@ -253,10 +253,10 @@ pub enum Command {
     Environment,
     /// Say how messages are traced instead.
     #[command(after_help = "Example: warrenctl trace_on -p /")]
-    TraceOn(Unheard),
+    TraceOn(IgnoredArgs),
     /// Say how messages are traced instead, as well.
     #[command(after_help = "Example: warrenctl trace_off -p /")]
-    TraceOff(Unheard),
+    TraceOff(IgnoredArgs),
 }
 
 /// Queues of a virtual host, and what to show of them.
@@ -326,7 +326,7 @@ pub struct AllColumns {
 
 /// A name.
 #[derive(Debug, Args)]
-pub struct Name {
+pub struct NameArg {
     /// The name.
     pub(super) name: String,
 }
@@ -390,7 +390,7 @@ pub struct ChangePassword {
 #[derive(Debug, Args)]
 pub struct TopicPermissions {
     #[command(flatten)]
-    pub(super) user: UserInVhost,
+    pub(super) user: NameInVhost,
     /// The topic exchange.
     pub(super) exchange: String,
     /// Routing keys that may be published with.
@@ -403,7 +403,7 @@ pub struct TopicPermissions {
 #[derive(Debug, Args)]
 pub struct ClearTopicPermissions {
     #[command(flatten)]
-    pub(super) user: UserInVhost,
+    pub(super) user: NameInVhost,
     /// Only of this exchange.
     pub(super) exchange: Option<String>,
 }
@@ -430,7 +430,7 @@ pub struct SetPolicy {
 
 /// A user or a policy in a virtual host.
 #[derive(Debug, Args)]
-pub struct UserInVhost {
+pub struct NameInVhost {
     #[command(flatten)]
     pub(super) vhost: Vhost,
     /// Its name.
@@ -514,7 +514,7 @@ pub struct ClearUserLimits {
 #[derive(Debug, Args)]
 pub struct Permissions {
     #[command(flatten)]
-    pub(super) user: UserInVhost,
+    pub(super) user: NameInVhost,
     #[command(flatten)]
     pub(super) patterns: Patterns,
 }
@@ -594,7 +594,7 @@ pub struct Import {
 
 /// Arguments that are ignored, since the command does nothing.
 #[derive(Debug, Args)]
-pub struct Unheard {
+pub struct IgnoredArgs {
     /// As rabbitmqctl takes them.
     #[arg(
         trailing_var_arg = true,

@@ -11,13 +11,13 @@ use crate::failure::Failure;
 use crate::output;
 
 /// How long a port may take to answer.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints all lists, each under the command that shows it alone.
 pub fn report(context: &Context, options: &Options) -> Result<(), Failure> {
     // A user who may not look is refused before anything is printed.
-    let answer = context.client.get("/api/vhosts", &[])?;
-    let vhosts = listing::rows(&answer, "/api/vhosts")?;
+    let response = context.client.get("/api/vhosts", &[])?;
+    let vhosts = listing::rows(&response, "/api/vhosts")?;
     let all = || AllColumns { show: Vec::new() };
     let print = |title: &str, command: &Command| {
         output::write(&format!("\n# {title}\n"))?;
@@ -66,16 +66,16 @@ pub fn report(context: &Context, options: &Options) -> Result<(), Failure> {
 pub fn check_ports(context: &Context) -> Result<(), Failure> {
     let overview = context.client.get("/api/overview", &[])?;
     let listeners = listing::rows(&overview["listeners"], "/api/overview")?;
-    let own = listeners.iter().filter(|listener| {
+    let tcp_listeners = listeners.iter().filter(|listener| {
         // The nodes reach each other by UDP, which says nothing to a stranger.
         listener["node"] == overview["node"] && listener["protocol"] != "clustering"
     });
     let mut closed = Vec::new();
-    for listener in own {
+    for listener in tcp_listeners {
         let (protocol, port) = (output::cell(&listener["protocol"]), &listener["port"]);
-        match reached(&context.client.host(), listener) {
-            Ok(address) => context.done(&format!("{protocol}: {address} can be reached")),
-            Err(why) => closed.push(format!("{protocol}, port {port}: {why}")),
+        match probe_listener(&context.client.host(), listener) {
+            Ok(address) => context.print_status(&format!("{protocol}: {address} can be reached")),
+            Err(cause) => closed.push(format!("{protocol}, port {port}: {cause}")),
         }
     }
     if closed.is_empty() {
@@ -89,14 +89,14 @@ pub fn check_ports(context: &Context) -> Result<(), Failure> {
 
 /// Connects to a listener: at its own address, or, if it listens at any, at the host that was
 /// asked.
-fn reached(host: &str, listener: &Value) -> Result<SocketAddr, String> {
+fn probe_listener(host: &str, listener: &Value) -> Result<SocketAddr, String> {
     let port = listener["port"]
         .as_u64()
         .and_then(|port| port.try_into().ok());
     let port: u16 = port.ok_or("it names no port")?;
-    let own = listener["ip_address"].as_str();
-    let own = own.and_then(|address| address.parse::<IpAddr>().ok());
-    let address = match own.filter(|address| !address.is_unspecified()) {
+    let bound_ip = listener["ip_address"].as_str();
+    let bound_ip = bound_ip.and_then(|address| address.parse::<IpAddr>().ok());
+    let address = match bound_ip.filter(|address| !address.is_unspecified()) {
         Some(address) => SocketAddr::new(address, port),
         None => (host, port)
             .to_socket_addrs()
@@ -104,7 +104,7 @@ fn reached(host: &str, listener: &Value) -> Result<SocketAddr, String> {
             .next()
             .ok_or("its host has no address")?,
     };
-    let connected = TcpStream::connect_timeout(&address, CONNECT);
+    let connected = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
     connected
         .map(|_| address)
         .map_err(|error| error.to_string())
@@ -119,22 +119,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_is_reached_at_its_own_address_or_at_the_host_that_was_asked() {
+    fn probe_uses_bound_address_or_api_host() {
         let Ok(open) = TcpListener::bind("127.0.0.1:0") else {
             unreachable!("loopback has a free port");
         };
         let Ok(address) = open.local_addr() else {
             unreachable!("it is bound");
         };
-        let at = |ip: &str| {
-            reached(
+        let probe = |ip: &str| {
+            probe_listener(
                 "127.0.0.1",
                 &json!({"ip_address": ip, "port": address.port()}),
             )
         };
-        assert_eq!(at("127.0.0.1"), Ok(address));
-        assert_eq!(at("0.0.0.0"), Ok(address));
+        assert_eq!(probe("127.0.0.1"), Ok(address));
+        assert_eq!(probe("0.0.0.0"), Ok(address));
         drop(open);
-        assert!(at("127.0.0.1").is_err());
+        assert!(probe("127.0.0.1").is_err());
     }
 }

@@ -10,13 +10,13 @@ mod options;
 mod watermarks;
 
 use columns::Listing;
-pub use columns::fields;
+pub use columns::api_fields;
 pub use command::Command;
 use command::*;
-pub use options::{Options, of, taken};
+pub use options::{Options, add_common_options, parse_common_options};
 
-use super::listing::InVhost;
-use super::parameter::Owner;
+use super::listing::VhostResource;
+use super::parameter::ParameterScope;
 use super::{
     Context, check, cluster, connection, definitions, limit, listing, parameter, password,
     permission, policy, queue, topic_permission, user, vhost,
@@ -26,7 +26,7 @@ use crate::client::segment;
 use crate::failure::Failure;
 use crate::output;
 
-impl From<&QueueInVhost> for InVhost {
+impl From<&QueueInVhost> for VhostResource {
     fn from(queue: &QueueInVhost) -> Self {
         Self {
             name: queue.name.clone(),
@@ -47,24 +47,25 @@ impl Login {
 /// Runs a command.
 pub fn run(context: &Context, command: &Command, options: &Options) -> Result<(), Failure> {
     let context = &options.apply(context)?;
-    let list = |path: &str, listing: &Listing, given: &[String]| {
-        let answer = context.client.get(path, &[])?;
-        show(context, options, &answer, path, listing, given)
+    let list = |path: &str, listing: &Listing, requested: &[String]| {
+        let response = context.client.get(path, &[])?;
+        print_listing(context, options, &response, path, listing, requested)
     };
-    let within = |kind: &str, vhost: &Vhost| format!("/api/{kind}/{}", segment(&vhost.vhost));
-    let of_vhost =
+    let kind_path = |kind: &str, vhost: &Vhost| format!("/api/{kind}/{}", segment(&vhost.vhost));
+    let vhost_path =
         |kind: &str, vhost: &Vhost| format!("/api/vhosts/{}/{kind}", segment(&vhost.vhost));
-    let of_user = |kind: &str, user: &Name| format!("/api/users/{}/{kind}", segment(&user.name));
+    let user_path =
+        |kind: &str, user: &NameArg| format!("/api/users/{}/{kind}", segment(&user.name));
     match command {
         Command::ListQueues(queues) => list_queues(context, options, queues),
         Command::ListExchanges(Columns { vhost, show }) => {
-            list(&within("exchanges", vhost), &columns::EXCHANGES, show)
+            list(&kind_path("exchanges", vhost), &columns::EXCHANGES, show)
         }
         Command::ListBindings(Columns { vhost, show }) => {
-            list(&within("bindings", vhost), &columns::BINDINGS, show)
+            list(&kind_path("bindings", vhost), &columns::BINDINGS, show)
         }
         Command::ListConsumers(Columns { vhost, show }) => {
-            list(&within("consumers", vhost), &columns::CONSUMERS, show)
+            list(&kind_path("consumers", vhost), &columns::CONSUMERS, show)
         }
         Command::ListConnections(AllColumns { show }) => {
             list("/api/connections", &columns::CONNECTIONS, show)
@@ -75,29 +76,33 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         Command::ListVhosts(AllColumns { show }) => list("/api/vhosts", &columns::VHOSTS, show),
         Command::ListUsers => list("/api/users", &columns::USERS, &[]),
         Command::ListPermissions(vhost) => {
-            let path = of_vhost("permissions", vhost);
+            let path = vhost_path("permissions", vhost);
             list(&path, &columns::PERMISSIONS, &[])
         }
         Command::ListUserPermissions(user) => {
-            let path = of_user("permissions", user);
+            let path = user_path("permissions", user);
             list(&path, &columns::USER_PERMISSIONS, &[])
         }
         Command::ListTopicPermissions(vhost) => {
-            let path = of_vhost("topic-permissions", vhost);
+            let path = vhost_path("topic-permissions", vhost);
             list(&path, &columns::TOPIC_PERMISSIONS, &[])
         }
         Command::ListUserTopicPermissions(user) => {
-            let path = of_user("topic-permissions", user);
+            let path = user_path("topic-permissions", user);
             list(&path, &columns::USER_TOPIC_PERMISSIONS, &[])
         }
-        Command::ListPolicies(vhost) => list(&within("policies", vhost), &columns::POLICIES, &[]),
-        Command::ListOperatorPolicies(vhost) => {
-            list(&within("operator-policies", vhost), &columns::POLICIES, &[])
+        Command::ListPolicies(vhost) => {
+            list(&kind_path("policies", vhost), &columns::POLICIES, &[])
         }
+        Command::ListOperatorPolicies(vhost) => list(
+            &kind_path("operator-policies", vhost),
+            &columns::POLICIES,
+            &[],
+        ),
         Command::ListVhostLimits(VhostLimits { vhost, global }) => {
             let path = match global {
                 true => "/api/vhost-limits".to_owned(),
-                false => within("vhost-limits", vhost),
+                false => kind_path("vhost-limits", vhost),
             };
             list(&path, &columns::VHOST_LIMITS, &[])
         }
@@ -108,19 +113,21 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         }
         Command::ListParameters(Vhost { vhost }) => {
             let path = "/api/parameters";
-            let mut answer = context.client.get(path, &[])?;
-            retain(&mut answer, |row| row["vhost"] == *vhost);
-            show(context, options, &answer, path, &columns::PARAMETERS, &[])
+            let mut response = context.client.get(path, &[])?;
+            retain(&mut response, |row| row["vhost"] == *vhost);
+            print_listing(context, options, &response, path, &columns::PARAMETERS, &[])
         }
         Command::ListGlobalParameters => {
             list("/api/global-parameters", &columns::GLOBAL_PARAMETERS, &[])
         }
         Command::ListFeatureFlags => {
-            context.done("there are no feature flags: what all nodes understand is the cluster's level, see `warrenctl cluster status`");
+            context.print_status("there are no feature flags: what all nodes understand is the cluster's level, see `warrenctl cluster status`");
             list("/api/feature-flags", &columns::FEATURE_FLAGS, &[])
         }
-        Command::EnableFeatureFlag(Name { name: _ }) => {
-            context.done("there are no feature flags: what all nodes understand is in use already");
+        Command::EnableFeatureFlag(NameArg { name: _ }) => {
+            context.print_status(
+                "there are no feature flags: what all nodes understand is in use already",
+            );
             Ok(())
         }
         Command::AddUser(NewUser {
@@ -140,60 +147,74 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         }
         Command::AddVhost(options) => vhost::declare(context, options),
         Command::UpdateVhostMetadata(options) => vhost::update(context, options),
-        Command::DeleteVhost(Name { name }) => vhost::delete(context, name),
+        Command::DeleteVhost(NameArg { name }) => vhost::delete(context, name),
         Command::SetPermissions(options) => {
-            let UserInVhost { vhost, name } = &options.user;
+            let NameInVhost { vhost, name } = &options.user;
             permission::set(context, name, &vhost.vhost, options.patterns.all())
         }
         Command::SetPermissionsGlobally(GlobalPermissions { name, patterns }) => {
-            permission::set_everywhere(context, name, patterns.all())
+            permission::set_in_all_vhosts(context, name, patterns.all())
         }
-        Command::ClearPermissions(UserInVhost { vhost, name }) => {
+        Command::ClearPermissions(NameInVhost { vhost, name }) => {
             permission::clear(context, name, &vhost.vhost)
         }
         Command::SetTopicPermissions(options) => {
-            let UserInVhost { vhost, name } = &options.user;
+            let NameInVhost { vhost, name } = &options.user;
             let patterns = [options.write.as_str(), options.read.as_str()];
             topic_permission::set(context, name, &vhost.vhost, &options.exchange, patterns)
         }
         Command::ClearTopicPermissions(ClearTopicPermissions { user, exchange }) => {
-            let UserInVhost { vhost, name } = user;
+            let NameInVhost { vhost, name } = user;
             topic_permission::clear(context, name, &vhost.vhost, exchange.as_deref())
         }
-        Command::SetPolicy(options) => set_policy(context, policy::Kind::Policy, options),
-        Command::ClearPolicy(UserInVhost { vhost, name }) => {
-            policy::delete(context, policy::Kind::Policy, &in_vhost(vhost, name))
+        Command::SetPolicy(options) => set_policy(context, policy::PolicyKind::Policy, options),
+        Command::ClearPolicy(NameInVhost { vhost, name }) => {
+            policy::delete(context, policy::PolicyKind::Policy, &in_vhost(vhost, name))
         }
-        Command::SetOperatorPolicy(options) => set_policy(context, policy::Kind::Operator, options),
-        Command::ClearOperatorPolicy(UserInVhost { vhost, name }) => {
-            policy::delete(context, policy::Kind::Operator, &in_vhost(vhost, name))
+        Command::SetOperatorPolicy(options) => {
+            set_policy(context, policy::PolicyKind::Operator, options)
         }
+        Command::ClearOperatorPolicy(NameInVhost { vhost, name }) => policy::delete(
+            context,
+            policy::PolicyKind::Operator,
+            &in_vhost(vhost, name),
+        ),
         Command::SetVhostLimits(SetVhostLimits { vhost, limits }) => {
-            limit::set_all(context, limit::Kind::Vhost, &vhost.vhost, limits)
+            limit::set_all(context, limit::LimitScope::Vhost, &vhost.vhost, limits)
         }
         Command::ClearVhostLimits(Vhost { vhost }) => {
-            limit::clear_all(context, limit::Kind::Vhost, vhost, None)
+            limit::clear_all(context, limit::LimitScope::Vhost, vhost, None)
         }
         Command::SetUserLimits(SetUserLimits { name, limits }) => {
-            limit::set_all(context, limit::Kind::User, name, limits)
+            limit::set_all(context, limit::LimitScope::User, name, limits)
         }
         Command::ClearUserLimits(ClearUserLimits { name, limit }) => {
             let only = (limit != "all").then_some(limit.as_str());
-            limit::clear_all(context, limit::Kind::User, name, only)
+            limit::clear_all(context, limit::LimitScope::User, name, only)
         }
         Command::SetParameter(SetParameter {
             vhost,
             component,
             set,
-        }) => parameter::set(context, Owner::Component(component, &vhost.vhost), set),
+        }) => parameter::set(
+            context,
+            ParameterScope::Component(component, &vhost.vhost),
+            set,
+        ),
         Command::ClearParameter(ClearParameter {
             vhost,
             component,
             name,
-        }) => parameter::clear(context, Owner::Component(component, &vhost.vhost), name),
-        Command::SetGlobalParameter(options) => parameter::set(context, Owner::Cluster, options),
-        Command::ClearGlobalParameter(Name { name }) => {
-            parameter::clear(context, Owner::Cluster, name)
+        }) => parameter::clear(
+            context,
+            ParameterScope::Component(component, &vhost.vhost),
+            name,
+        ),
+        Command::SetGlobalParameter(options) => {
+            parameter::set(context, ParameterScope::Cluster, options)
+        }
+        Command::ClearGlobalParameter(NameArg { name }) => {
+            parameter::clear(context, ParameterScope::Cluster, name)
         }
         Command::PurgeQueue(options) => queue::purge(context, &options.into()),
         Command::DeleteQueue(options) => {
@@ -204,14 +225,14 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             connection::close(context, name, reason)
         }
         Command::CloseAllUserConnections(Close { name, reason }) => {
-            connection::close_all(context, name, reason)
+            connection::close_user_connections(context, name, reason)
         }
         Command::CloseAllConnections(CloseAll {
             vhost,
             global: _,
             limit,
             reason,
-        }) => connection::close_everywhere(context, vhost.as_deref(), *limit, reason),
+        }) => connection::close_connections(context, vhost.as_deref(), *limit, reason),
         Command::ExportDefinitions(File { file }) => {
             definitions::export(context, Some(file), "/api/definitions", false)
         }
@@ -221,36 +242,38 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         Command::QuorumStatus(options) => queue::quorum_status(context, &options.into()),
         Command::ClusterStatus => cluster::run(context, &cluster::Verb::Status),
         Command::AwaitStartup => {
-            cluster::await_node(context, options.timeout.unwrap_or(cluster::STARTUP))
+            cluster::await_node(context, options.timeout.unwrap_or(cluster::STARTUP_TIMEOUT))
         }
-        Command::AwaitOnlineNodes(Count { count }) => {
-            cluster::await_online(context, *count, options.timeout.unwrap_or(cluster::STARTUP))
-        }
-        Command::ForgetClusterNode(Name { name }) => cluster::forget(context, name, false),
-        Command::SetClusterName(Name { name }) => cluster::rename(context, name),
+        Command::AwaitOnlineNodes(Count { count }) => cluster::await_online(
+            context,
+            *count,
+            options.timeout.unwrap_or(cluster::STARTUP_TIMEOUT),
+        ),
+        Command::ForgetClusterNode(NameArg { name }) => cluster::forget(context, name, false),
+        Command::SetClusterName(NameArg { name }) => cluster::rename(context, name),
         Command::SetVmMemoryHighWatermark(Watermark { limit }) => {
             watermarks::set_memory(context, limit)
         }
         Command::SetDiskFreeLimit(Watermark { limit }) => watermarks::set_disk_free(context, limit),
-        Command::JoinCluster(_) => instead(
+        Command::JoinCluster(_) => unsupported(
             "a node joins by itself when it starts: `warrenctl cluster join NAME --address HOST:PORT --out FILE` writes its configuration",
         ),
-        Command::StopApp => instead(
+        Command::StopApp => unsupported(
             "a node is stopped as a process: `warrenctl cluster drain NODE --wait` first, then end it with SIGTERM or `systemctl stop`",
         ),
-        Command::StartApp => instead(
+        Command::StartApp => unsupported(
             "a node is started as a process, `warren --config FILE`; `warrenctl cluster revive NODE --wait` gives it its share if it was drained",
         ),
-        Command::Reset => instead(
+        Command::Reset => unsupported(
             "a node leaves with `warrenctl cluster drain NODE --wait`, is stopped, and forgotten with `warrenctl cluster forget NODE`; then its data folder may go",
         ),
         Command::Status => status(context),
-        Command::CheckLocalAlarms => check::run(context, &check::Options::of("local-alarms")),
+        Command::CheckLocalAlarms => check::run(context, &check::Options::named("local-alarms")),
         Command::Ping | Command::CheckRunning => {
-            check::run(context, &check::Options::of("ready-to-serve-clients"))
+            check::run(context, &check::Options::named("ready-to-serve-clients"))
         }
         Command::CheckIfNodeIsQuorumCritical => {
-            check::run(context, &check::Options::of("node-is-quorum-critical"))
+            check::run(context, &check::Options::named("node-is-quorum-critical"))
         }
         Command::CheckPortConnectivity => diagnostics::check_ports(context),
         Command::Report => diagnostics::report(context, options),
@@ -259,10 +282,10 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             let hash = password::Hash::as_rabbitmq(secret.clone());
             password::run(&password::Verb::Hash(hash))
         }
-        Command::Environment => instead(
+        Command::Environment => unsupported(
             "a node's configuration is the file that its process names, `warren --config FILE`; `warrenctl node show` has the limits that follow from it",
         ),
-        Command::TraceOn(_) | Command::TraceOff(_) => instead(
+        Command::TraceOn(_) | Command::TraceOff(_) => unsupported(
             "messages are not copied for tracing: `warrenctl routing explain` says where one would go, `warrenctl message get` looks into a queue",
         ),
     }
@@ -271,17 +294,17 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
 fn list_queues(context: &Context, options: &Options, queues: &Queues) -> Result<(), Failure> {
     let Columns { vhost, show: shown } = &queues.columns;
     let path = format!("/api/queues/{}", segment(&vhost.vhost));
-    let mut answer = context.client.get(&path, &[])?;
+    let mut response = context.client.get(&path, &[])?;
     if queues.local {
         let overview = context.client.get("/api/overview", &[])?;
-        retain(&mut answer, |queue| queue["node"] == overview["node"]);
+        retain(&mut response, |queue| queue["node"] == overview["node"]);
     }
     if queues.online || queues.offline {
-        retain(&mut answer, |queue| {
+        retain(&mut response, |queue| {
             (queue["state"] == "running") == queues.online
         });
     }
-    show(context, options, &answer, &path, &columns::QUEUES, shown)
+    print_listing(context, options, &response, &path, &columns::QUEUES, shown)
 }
 
 fn retain(rows: &mut serde_json::Value, wanted: impl Fn(&serde_json::Value) -> bool) {
@@ -290,14 +313,18 @@ fn retain(rows: &mut serde_json::Value, wanted: impl Fn(&serde_json::Value) -> b
     }
 }
 
-fn in_vhost(vhost: &Vhost, name: &str) -> InVhost {
-    InVhost {
+fn in_vhost(vhost: &Vhost, name: &str) -> VhostResource {
+    VhostResource {
         name: name.to_owned(),
         vhost: vhost.vhost.clone(),
     }
 }
 
-fn set_policy(context: &Context, kind: policy::Kind, options: &SetPolicy) -> Result<(), Failure> {
+fn set_policy(
+    context: &Context,
+    kind: policy::PolicyKind,
+    options: &SetPolicy,
+) -> Result<(), Failure> {
     let body = serde_json::json!({
         "pattern": options.pattern,
         "apply-to": options.apply_to,
@@ -309,42 +336,42 @@ fn set_policy(context: &Context, kind: policy::Kind, options: &SetPolicy) -> Res
 }
 
 /// Lists what the answer has, by rabbitmqctl's names; as the API has it where JSON is asked for as elsewhere.
-fn show(
+fn print_listing(
     context: &Context,
     options: &Options,
-    answer: &serde_json::Value,
+    response: &serde_json::Value,
     path: &str,
     listing: &Listing,
-    given: &[String],
+    requested: &[String],
 ) -> Result<(), Failure> {
-    let given = if given.is_empty() {
+    let requested = if requested.is_empty() {
         &context.columns
     } else {
-        given
+        requested
     };
-    if given.is_empty() && context.format == Format::Json && !options.narrow() {
-        return context.list(answer, path, listing.usual);
+    if requested.is_empty() && context.format == Format::Json && !options.restricts_json_columns() {
+        return context.print_list(response, path, listing.default_columns);
     }
-    let columns: Vec<&str> = if given.is_empty() {
-        listing.usual.to_vec()
+    let columns: Vec<&str> = if requested.is_empty() {
+        listing.default_columns.to_vec()
     } else {
-        given.iter().map(String::as_str).collect()
+        requested.iter().map(String::as_str).collect()
     };
     let plain = context.format != Format::Json;
     // The sort column need not be shown.
     let sort = context.sort.as_deref();
     let mut fetched = columns.clone();
-    fetched.extend(sort.map(output::sorted_by));
-    let mut rows = listing.rows(&fetched, listing::rows(answer, path)?, plain)?;
+    fetched.extend(sort.map(output::sort_column));
+    let mut rows = listing.project_rows(&fetched, listing::rows(response, path)?, plain)?;
     if let Some(sort) = sort {
         output::sort(&mut rows, sort);
     }
-    output::list(context.format, &rows, &columns, true, context.headings)
+    output::print_list(context.format, &rows, &columns, true, context.headings)
 }
 
 /// Refuses what Warren does otherwise.
-fn instead(how: &str) -> Result<(), Failure> {
-    Err(Failure::Usage(how.to_owned()))
+fn unsupported(alternative: &str) -> Result<(), Failure> {
+    Err(Failure::Usage(alternative.to_owned()))
 }
 
 fn authenticate(context: &Context, login: &Login) -> Result<(), Failure> {
@@ -355,17 +382,17 @@ fn authenticate(context: &Context, login: &Login) -> Result<(), Failure> {
         Err(Failure::Login { .. }) => {
             // The node tells nobody which of the two is wrong, but administrators may look.
             let user = context.client.get(&user::path(&login.name), &[]);
-            let why = match user {
+            let reason = match user {
                 Err(Failure::Data(_)) => format!("there is no user '{}'", login.name),
                 Ok(_) | Err(_) => format!("wrong password for '{}'", login.name),
             };
-            return Err(Failure::NoPermission(why));
+            return Err(Failure::NoPermission(reason));
         }
         result => {
             result?;
         }
     }
-    context.done(&format!("user '{}' can log in", login.name));
+    context.print_status(&format!("user '{}' can log in", login.name));
     Ok(())
 }
 
@@ -374,9 +401,9 @@ fn status(context: &Context) -> Result<(), Failure> {
     let overview = context.client.get("/api/overview", &[])?;
     let node = overview["node"].as_str().unwrap_or_default();
     let path = format!("/api/nodes/{}", segment(node));
-    let mut answer = context.client.get(&path, &[])?;
+    let mut response = context.client.get(&path, &[])?;
     for field in ["product_version", "rabbitmq_version", "cluster_name"] {
-        answer[field] = overview[field].clone();
+        response[field] = overview[field].clone();
     }
-    context.object(&answer)
+    context.print_object(&response)
 }

@@ -50,31 +50,31 @@ enum Formatter {
 }
 
 /// The command line with these options at each of rabbitmqctl's commands, and before it, where only those who know rabbitmqctl look for them.
-pub fn taken(command: clap::Command) -> clap::Command {
-    let alone = Options::augment_args(clap::Command::new("rabbitmqctl"));
+pub fn add_common_options(command: clap::Command) -> clap::Command {
+    let template = Options::augment_args(clap::Command::new("rabbitmqctl"));
     // Only these go to the commands: with `augment_args` each would be described as the options are.
-    let own: Vec<clap::Arg> = alone.get_arguments().cloned().collect();
-    let command = command.args(own.iter().map(|arg| arg.clone().hide(true)));
-    names().into_iter().fold(command, |command, name| {
-        command.mut_subcommand(name, |known| known.args(&own))
+    let common_args: Vec<clap::Arg> = template.get_arguments().cloned().collect();
+    let command = command.args(common_args.iter().map(|arg| arg.clone().hide(true)));
+    command_names().into_iter().fold(command, |command, name| {
+        command.mut_subcommand(name, |subcommand| subcommand.args(&common_args))
     })
 }
 
-fn names() -> Vec<String> {
+fn command_names() -> Vec<String> {
     let all = Command::augment_subcommands(clap::Command::new("rabbitmqctl"));
     let names = all.get_subcommands().map(|c| c.get_name().to_owned());
     names.collect()
 }
 
 /// These options as the command line gives them.
-pub fn of(matches: &clap::ArgMatches) -> Result<Options, clap::Error> {
+pub fn parse_common_options(matches: &clap::ArgMatches) -> Result<Options, clap::Error> {
     let before = Options::from_arg_matches(matches)?;
     match matches.subcommand() {
-        Some((name, below)) if names().iter().any(|known| known == name) => {
-            let said = matches.value_source("output") == Some(ValueSource::CommandLine);
+        Some((name, sub_matches)) if command_names().iter().any(|candidate| candidate == name) => {
+            let has_output_flag = matches.value_source("output") == Some(ValueSource::CommandLine);
             Ok(Options {
-                is_output_said: said,
-                ..Options::from_arg_matches(below)?.or(before)
+                is_output_said: has_output_flag,
+                ..Options::from_arg_matches(sub_matches)?.or(before)
             })
         }
         Some((name, _)) if before.is_given() => Err(clap::Error::raw(
@@ -111,11 +111,11 @@ impl Options {
     /// The same context, as they would have it.
     pub fn apply(&self, context: &Context) -> Result<Context, Failure> {
         let mut client = match &self.node {
-            Some(node) => cluster::client_of(context, node)?,
+            Some(node) => cluster::client_for_node(context, node)?,
             None => context.client.clone(),
         };
         if let Some(timeout) = self.timeout {
-            client = client.with_deadline(timeout);
+            client = client.with_timeout(timeout);
         }
         let format = match self.formatter {
             // Scripts that were written for rabbitmqctl cut its lists at tabs.
@@ -138,7 +138,7 @@ impl Options {
     }
 
     /// Whether JSON has what is shown alone, as rabbitmqctl's has.
-    pub fn narrow(&self) -> bool {
+    pub fn restricts_json_columns(&self) -> bool {
         self.formatter.is_some()
     }
 }

@@ -7,10 +7,10 @@ use crate::client::{Method, segment};
 use crate::failure::Failure;
 
 /// `set_vm_memory_high_watermark FRACTION`, or `absolute SIZE`.
-pub fn set_memory(context: &Context, words: &[String]) -> Result<(), Failure> {
-    let amount = match words {
-        [part] => of_memory(part, 1.0),
-        [kind, size] if kind == "absolute" => bytes(size),
+pub fn set_memory(context: &Context, args: &[String]) -> Result<(), Failure> {
+    let amount = match args {
+        [fraction] => parse_memory_factor(fraction, 1.0),
+        [kind, size] if kind == "absolute" => parse_size(size),
         _ => None,
     };
     let usage = "give a part of the memory from 0 to 1, or `absolute` and a size such as 2GiB";
@@ -18,10 +18,10 @@ pub fn set_memory(context: &Context, words: &[String]) -> Result<(), Failure> {
 }
 
 /// `set_disk_free_limit SIZE`, or `mem_relative FACTOR`.
-pub fn set_disk_free(context: &Context, words: &[String]) -> Result<(), Failure> {
-    let amount = match words {
-        [size] => bytes(size),
-        [kind, times] if kind == "mem_relative" => of_memory(times, f64::MAX),
+pub fn set_disk_free(context: &Context, args: &[String]) -> Result<(), Failure> {
+    let amount = match args {
+        [size] => parse_size(size),
+        [kind, factor] if kind == "mem_relative" => parse_memory_factor(factor, f64::MAX),
         _ => None,
     };
     let usage = "give a size such as 5GB, or `mem_relative` and a factor such as 1.5";
@@ -34,18 +34,18 @@ fn set(context: &Context, key: &str, amount: Option<Value>, usage: &str) -> Resu
     let node = overview["node"].as_str().unwrap_or_default();
     let path = format!("/api/nodes/{}/watermarks", segment(node));
     let done = format!("the limit holds on {node} until that is started again");
-    context.change(Method::Put, &path, Some(&json!({key: amount})), &done)
+    context.send_change(Method::Put, &path, Some(&json!({key: amount})), &done)
 }
 
-fn of_memory(text: &str, most: f64) -> Option<Value> {
-    let times: f64 = text.parse().ok()?;
-    (0.0..=most)
-        .contains(&times)
-        .then(|| json!({"of_memory": times}))
+fn parse_memory_factor(text: &str, max: f64) -> Option<Value> {
+    let factor: f64 = text.parse().ok()?;
+    (0.0..=max)
+        .contains(&factor)
+        .then(|| json!({"of_memory": factor}))
 }
 
 /// RabbitMQ's units: `kB` is 1000 bytes; `k`, `Ki` and `kiB` are 1024.
-fn bytes(text: &str) -> Option<Value> {
+fn parse_size(text: &str) -> Option<Value> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = text[digits.len()..].to_ascii_lowercase();
     let factor = match unit.split_at_checked(1) {
@@ -67,8 +67,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_rabbitmqs_units() {
-        let read = |text| bytes(text).and_then(|amount| amount["bytes"].as_u64());
+    fn sizes_use_rabbitmq_units() {
+        let read = |text| parse_size(text).and_then(|amount| amount["bytes"].as_u64());
         let good = ["7", "2kB", "2k", "1MiB", "3GB", "1Gi"].map(read);
         assert_eq!(
             good,

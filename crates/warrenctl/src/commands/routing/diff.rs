@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::super::listing;
-use super::digest::{self, Verdict, conclude, judge};
-use super::{Context, PAUSE};
+use super::digest::{self, DigestVerdict, compare_digests, verdict_to_result};
+use super::{Context, RETRY_DELAY};
 use crate::client::{Method, Request};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
 const PATH: &str = "/api/routing/diff";
 /// Large tables that differ take seconds to compare.
-const DEADLINE: Duration = Duration::from_secs(10);
+const DIFF_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whose tables are compared.
 #[derive(Debug, clap::Args)]
@@ -32,35 +32,35 @@ pub struct Options {
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     // A node that hangs is found out by a question that takes it no time.
     context.client.get(digest::PATH, &[])?;
-    let until = Instant::now() + Duration::from_secs(options.wait);
+    let deadline = Instant::now() + Duration::from_secs(options.wait);
     let (shown, verdict) = loop {
-        let answer = narrowed(ask(context)?, &options.nodes)?;
-        let verdict = verdict(&answer)?;
-        if verdict != Verdict::Apart || Instant::now() >= until {
-            break (answer, verdict);
+        let response = restrict_to_nodes(fetch_diff(context)?, &options.nodes)?;
+        let verdict = diff_verdict(&response)?;
+        if verdict != DigestVerdict::IndexesDiffer || Instant::now() >= deadline {
+            break (response, verdict);
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     };
     let (nodes, differences) = (rows(&shown, "nodes")?, rows(&shown, "differences")?);
     output::print(context.format, &shown, || table(nodes, differences))?;
     if shown["more"] == true {
-        context.done("there are more differences than are shown");
+        context.print_status("there are more differences than are shown");
     }
-    conclude(verdict, options.wait)
+    verdict_to_result(verdict, options.wait)
 }
 
 /// The comparison that the asked node makes of all tables.
-pub(super) fn ask(context: &Context) -> Result<Value, Failure> {
-    context.client.send_with(&Request {
-        deadline: Some(DEADLINE),
-        ..Request::of(Method::Get, PATH)
+pub(super) fn fetch_diff(context: &Context) -> Result<Value, Failure> {
+    context.client.send_request(&Request {
+        timeout: Some(DIFF_TIMEOUT),
+        ..Request::new(Method::Get, PATH)
     })
 }
 
 fn table(nodes: &[Value], differences: &[Value]) -> String {
     let mut nodes = nodes.to_vec();
     output::sort(&mut nodes, "node");
-    let nodes = Table::of(&["node", "applied_index", "digest", "error"], &nodes);
+    let nodes = Table::from_objects(&["node", "applied_index", "digest", "error"], &nodes);
     if differences.is_empty() {
         return format!("{nodes}\nno node has what another one lacks\n");
     }
@@ -77,36 +77,36 @@ fn table(nodes: &[Value], differences: &[Value]) -> String {
             json!({"kind": row["kind"], "object": row["object"], "present_on": on, "absent_on": off})
         })
         .collect();
-    format!("{nodes}\n{}", Table::of(&columns, &differences))
+    format!("{nodes}\n{}", Table::from_objects(&columns, &differences))
 }
 
-pub(super) fn rows<'a>(answer: &'a Value, key: &str) -> Result<&'a [Value], Failure> {
-    listing::rows(answer.get(key).unwrap_or(&Value::Null), PATH)
+pub(super) fn rows<'a>(response: &'a Value, key: &str) -> Result<&'a [Value], Failure> {
+    listing::rows(response.get(key).unwrap_or(&Value::Null), PATH)
 }
 
-fn verdict(answer: &Value) -> Result<Verdict, Failure> {
-    let verdict = judge(rows(answer, "nodes")?);
+fn diff_verdict(response: &Value) -> Result<DigestVerdict, Failure> {
+    let verdict = compare_digests(rows(response, "nodes")?);
     // The node that was asked has compared more than digests.
-    if verdict == Verdict::Equal && !rows(answer, "differences")?.is_empty() {
-        let what = "the nodes at the same applied index differ as shown";
-        return Ok(Verdict::Differ(what.to_owned()));
+    if verdict == DigestVerdict::Equal && !rows(response, "differences")?.is_empty() {
+        let message = "the nodes at the same applied index differ as shown";
+        return Ok(DigestVerdict::Differ(message.to_owned()));
     }
     Ok(verdict)
 }
 
 /// Of an answer about all nodes, what concerns these: differences between them.
-fn narrowed(mut answer: Value, names: &[String]) -> Result<Value, Failure> {
+fn restrict_to_nodes(mut response: Value, names: &[String]) -> Result<Value, Failure> {
     if names.is_empty() {
-        return Ok(answer);
+        return Ok(response);
     }
-    let known: Vec<String> = rows(&answer, "nodes")?
+    let members: Vec<String> = rows(&response, "nodes")?
         .iter()
         .map(|row| output::cell(&row["node"]))
         .collect();
-    if let Some(unknown) = names.iter().find(|name| !known.contains(name)) {
+    if let Some(unknown) = names.iter().find(|name| !members.contains(name)) {
         return Err(Failure::Data(format!(
             "no node '{unknown}' in the cluster; it has {}",
-            known.join(", ")
+            members.join(", ")
         )));
     }
     let wanted = |name: &Value| name.as_str().is_some_and(|n| names.iter().any(|w| w == n));
@@ -115,23 +115,24 @@ fn narrowed(mut answer: Value, names: &[String]) -> Result<Value, Failure> {
             list.retain(&wanted);
         }
     };
-    if let Some(nodes) = answer["nodes"].as_array_mut() {
+    if let Some(nodes) = response["nodes"].as_array_mut() {
         nodes.retain(|row| wanted(&row["node"]));
     }
-    if let Some(differences) = answer["differences"].as_array_mut() {
+    if let Some(differences) = response["differences"].as_array_mut() {
         for row in differences.iter_mut() {
             retain(&mut row["present_on"]);
             retain(&mut row["absent_on"]);
         }
-        let some = |list: &Value| list.as_array().is_some_and(|list| !list.is_empty());
-        differences.retain(|row| some(&row["present_on"]) && some(&row["absent_on"]));
+        let is_non_empty = |list: &Value| list.as_array().is_some_and(|list| !list.is_empty());
+        differences
+            .retain(|row| is_non_empty(&row["present_on"]) && is_non_empty(&row["absent_on"]));
     }
-    answer["equal"] = match verdict(&answer)? {
-        Verdict::Equal => json!(true),
-        Verdict::Differ(_) => json!(false),
-        Verdict::Unreachable(_) | Verdict::Apart => Value::Null,
+    response["equal"] = match diff_verdict(&response)? {
+        DigestVerdict::Equal => json!(true),
+        DigestVerdict::Differ(_) => json!(false),
+        DigestVerdict::Unreachable(_) | DigestVerdict::IndexesDiffer => Value::Null,
     };
-    Ok(answer)
+    Ok(response)
 }
 
 #[cfg(test)]
@@ -140,7 +141,7 @@ mod tests {
 
     use super::*;
 
-    fn answer() -> Value {
+    fn response() -> Value {
         let node = |name: &str, digest: &str| json!({"node": name, "applied_index": 7, "digest": digest, "error": null});
         json!({"equal": false, "nodes": [node("a", "x"), node("b", "x"), node("c", "y")], "differences": [
             {"kind": "queue", "object": {"vhost": "/", "name": "q"}, "present_on": ["a", "b"], "absent_on": ["c"]},
@@ -148,39 +149,42 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_named_are_compared_with_each_other_alone() {
-        let of = |names: &[&str]| {
+    fn named_nodes_are_compared_only_with_each_other() {
+        let restrict = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-            narrowed(answer(), &names)
+            restrict_to_nodes(response(), &names)
         };
-        let same = of(&["a", "b"]).unwrap();
+        let same = restrict(&["a", "b"]).unwrap();
         assert_eq!(
             (&same["equal"], &same["differences"]),
             (&json!(true), &json!([]))
         );
-        let other = of(&["b", "c"]).unwrap();
+        let other = restrict(&["b", "c"]).unwrap();
         assert_eq!(other["equal"], json!(false));
         assert_eq!(other["differences"][0]["present_on"], json!(["b"]));
-        let unknown = of(&["d"]).unwrap_err();
+        let unknown = restrict(&["d"]).unwrap_err();
         assert!(unknown.to_string().contains("it has a, b, c"), "{unknown}");
     }
 
     #[test]
-    fn a_difference_at_equal_index_is_told_even_if_digests_agree() {
-        assert!(matches!(verdict(&answer()), Ok(Verdict::Differ(_))));
-        let mut odd = answer();
+    fn difference_at_same_index_is_reported_despite_equal_digests() {
+        assert!(matches!(
+            diff_verdict(&response()),
+            Ok(DigestVerdict::Differ(_))
+        ));
+        let mut odd = response();
         odd["nodes"][2]["digest"] = json!("x");
-        assert!(matches!(verdict(&odd), Ok(Verdict::Differ(_))));
+        assert!(matches!(diff_verdict(&odd), Ok(DigestVerdict::Differ(_))));
         odd["nodes"][2]["applied_index"] = json!(8);
-        assert_eq!(verdict(&odd), Ok(Verdict::Apart));
+        assert_eq!(diff_verdict(&odd), Ok(DigestVerdict::IndexesDiffer));
     }
 
     #[test]
-    fn what_differs_is_laid_out_by_node() {
-        let answer = answer();
+    fn difference_table_lists_nodes() {
+        let response = response();
         let shown = table(
-            rows(&answer, "nodes").unwrap(),
-            rows(&answer, "differences").unwrap(),
+            rows(&response, "nodes").unwrap(),
+            rows(&response, "differences").unwrap(),
         );
         let words: Vec<&str> = shown
             .lines()

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{Context, PAUSE, diff};
+use super::{Context, RETRY_DELAY, diff};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -25,7 +25,7 @@ pub struct Options {
 
 /// The verdict of one round of questions.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DigestVerdict {
     /// All nodes are at the same index, and agree.
     Equal,
     /// Two nodes do not, and which.
@@ -33,7 +33,7 @@ pub enum Verdict {
     /// Nodes that cannot be asked.
     Unreachable(String),
     /// Not all nodes are at the same index.
-    Apart,
+    IndexesDiffer,
 }
 
 /// Runs the verb.
@@ -42,17 +42,17 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     context.client.get(PATH, &[])?;
     let deadline = Instant::now() + Duration::from_secs(options.wait);
     let (rows, verdict) = loop {
-        let mut rows = diff::rows(&diff::ask(context)?, "nodes")?.to_vec();
+        let mut rows = diff::rows(&diff::fetch_diff(context)?, "nodes")?.to_vec();
         output::sort(&mut rows, "node");
-        let verdict = judge(&rows);
-        if verdict != Verdict::Apart || Instant::now() >= deadline {
+        let verdict = compare_digests(&rows);
+        if verdict != DigestVerdict::IndexesDiffer || Instant::now() >= deadline {
             break (rows, verdict);
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     };
-    let shown = json!({"equal": verdict == Verdict::Equal, "nodes": rows});
+    let shown = json!({"equal": verdict == DigestVerdict::Equal, "nodes": rows});
     output::print(context.format, &shown, || {
-        Table::of(
+        Table::from_objects(
             &[
                 "node",
                 "http",
@@ -65,57 +65,57 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         )
         .to_string()
     })?;
-    conclude(verdict, options.wait)
+    verdict_to_result(verdict, options.wait)
 }
 
 /// Judges the nodes' rows: each has `node`, `applied_index` and `digest`.
-pub fn judge(rows: &[Value]) -> Verdict {
+pub fn compare_digests(rows: &[Value]) -> DigestVerdict {
     for (position, row) in rows.iter().enumerate() {
-        let twin = rows.iter().skip(position + 1).find(|other| {
+        let conflicting = rows.iter().skip(position + 1).find(|other| {
             !row["digest"].is_null()
                 && !other["digest"].is_null()
                 && other["applied_index"] == row["applied_index"]
                 && other["digest"] != row["digest"]
         });
-        if let Some(twin) = twin {
-            return Verdict::Differ(format!(
+        if let Some(conflicting) = conflicting {
+            return DigestVerdict::Differ(format!(
                 "{} and {} have different routing tables at applied index {}",
                 output::cell(&row["node"]),
-                output::cell(&twin["node"]),
+                output::cell(&conflicting["node"]),
                 output::cell(&row["applied_index"])
             ));
         }
     }
-    let silent: Vec<String> = rows
+    let unresponsive: Vec<String> = rows
         .iter()
         .filter(|row| row["digest"].is_null())
         .map(|row| output::cell(&row["node"]))
         .collect();
     match rows {
-        _ if !silent.is_empty() => Verdict::Unreachable(silent.join(", ")),
-        [] => Verdict::Unreachable("any node, for the cluster has no members".to_owned()),
+        _ if !unresponsive.is_empty() => DigestVerdict::Unreachable(unresponsive.join(", ")),
+        [] => DigestVerdict::Unreachable("any node, for the cluster has no members".to_owned()),
         [first, rest @ ..]
             if rest
                 .iter()
                 .all(|row| row["applied_index"] == first["applied_index"]) =>
         {
-            Verdict::Equal
+            DigestVerdict::Equal
         }
-        [..] => Verdict::Apart,
+        [..] => DigestVerdict::IndexesDiffer,
     }
 }
 
 /// The command's result, after so many seconds.
-pub fn conclude(verdict: Verdict, waited_seconds: u64) -> Result<(), Failure> {
+pub fn verdict_to_result(verdict: DigestVerdict, waited_seconds: u64) -> Result<(), Failure> {
     match verdict {
-        Verdict::Equal => Ok(()),
-        Verdict::Differ(what) => Err(Failure::Software(format!(
-            "{what}; that must never be: keep the logs and data folders of both, and restart the one that differs from the majority on an empty data folder"
+        DigestVerdict::Equal => Ok(()),
+        DigestVerdict::Differ(message) => Err(Failure::Software(format!(
+            "{message}; that must never be: keep the logs and data folders of both, and restart the one that differs from the majority on an empty data folder"
         ))),
-        Verdict::Unreachable(nodes) => Err(Failure::Unavailable(format!(
+        DigestVerdict::Unreachable(nodes) => Err(Failure::Unavailable(format!(
             "cannot ask {nodes}; the nodes above that have a digest agree"
         ))),
-        Verdict::Apart => Err(Failure::Unavailable(format!(
+        DigestVerdict::IndexesDiffer => Err(Failure::Unavailable(format!(
             "the nodes were not at the same applied index within {waited_seconds} s; a node lags, or declarations come too fast: ask again, or --wait longer"
         ))),
     }
@@ -130,48 +130,56 @@ mod tests {
     }
 
     #[test]
-    fn equal_only_at_equal_index() {
+    fn digests_are_equal_only_at_same_index() {
         assert_eq!(
-            judge(&[row("a", 5, Some("x")), row("b", 5, Some("x"))]),
-            Verdict::Equal
+            compare_digests(&[row("a", 5, Some("x")), row("b", 5, Some("x"))]),
+            DigestVerdict::Equal
         );
         assert_eq!(
-            judge(&[row("a", 5, Some("x")), row("b", 6, Some("x"))]),
-            Verdict::Apart
+            compare_digests(&[row("a", 5, Some("x")), row("b", 6, Some("x"))]),
+            DigestVerdict::IndexesDiffer
         );
-        assert_eq!(judge(&[row("a", 5, Some("x"))]), Verdict::Equal);
+        assert_eq!(
+            compare_digests(&[row("a", 5, Some("x"))]),
+            DigestVerdict::Equal
+        );
     }
 
     #[test]
-    fn a_difference_counts_whatever_the_others_say() {
+    fn mismatch_is_reported_regardless_of_other_nodes() {
         let rows = [
             row("a", 5, Some("x")),
             row("b", 5, Some("y")),
             row("c", 6, Some("z")),
             row("d", 0, None),
         ];
-        let Verdict::Differ(what) = judge(&rows) else {
-            unreachable!("{:?}", judge(&rows))
+        let DigestVerdict::Differ(message) = compare_digests(&rows) else {
+            unreachable!("{:?}", compare_digests(&rows))
         };
         assert_eq!(
-            what,
+            message,
             "a and b have different routing tables at applied index 5"
         );
         assert_eq!(
-            conclude(Verdict::Differ(what), 5).map_err(|failure| failure.exit_code()),
+            verdict_to_result(DigestVerdict::Differ(message), 5)
+                .map_err(|failure| failure.exit_code()),
             Err(70)
         );
     }
 
     #[test]
-    fn a_silent_node_and_an_empty_cluster_are_no_agreement() {
+    fn unresponsive_node_or_empty_cluster_is_unreachable() {
         assert_eq!(
-            judge(&[row("a", 5, Some("x")), row("b", 0, None)]),
-            Verdict::Unreachable("b".to_owned())
+            compare_digests(&[row("a", 5, Some("x")), row("b", 0, None)]),
+            DigestVerdict::Unreachable("b".to_owned())
         );
-        assert!(matches!(judge(&[]), Verdict::Unreachable(_)));
+        assert!(matches!(
+            compare_digests(&[]),
+            DigestVerdict::Unreachable(_)
+        ));
         assert_eq!(
-            conclude(Verdict::Apart, 5).map_err(|failure| failure.exit_code()),
+            verdict_to_result(DigestVerdict::IndexesDiffer, 5)
+                .map_err(|failure| failure.exit_code()),
             Err(69)
         );
     }

@@ -44,11 +44,11 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
             .iter()
             .map(|header| ("header", header.as_str())),
     );
-    let answer = context.client.get("/api/routing/explain", &query)?;
-    context.object(&answer)?;
-    match answer["error"].as_str().and_then(|e| e.split_once(" - ")) {
-        Some(("NOT_FOUND", what)) => Err(Failure::Data(format!(
-            "{what}; `warrenctl exchange list --vhost {}` shows those that there are",
+    let response = context.client.get("/api/routing/explain", &query)?;
+    context.print_object(&response)?;
+    match response["error"].as_str().and_then(|e| e.split_once(" - ")) {
+        Some(("NOT_FOUND", detail)) => Err(Failure::Data(format!(
+            "{detail}; `warrenctl exchange list --vhost {}` shows those that there are",
             options.vhost
         ))),
         // Any other refusal is the answer to what was asked.

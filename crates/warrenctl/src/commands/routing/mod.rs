@@ -12,7 +12,7 @@ use super::Context;
 use crate::failure::Failure;
 
 /// Between two looks at nodes that are not at the same applied index.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The verbs for the routing table.
 #[derive(Debug, Subcommand)]
